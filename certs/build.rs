@@ -7,6 +7,7 @@ fn main() {
     const GIVEN: &str = "SOURCE_DATE_EPOCH";
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={GIVEN}");
+    #[expect(clippy::disallowed_methods, reason = "the time of the build")]
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let built: u64 = match std::env::var(GIVEN) {
         Ok(text) => text.parse().expect("SOURCE_DATE_EPOCH has to be a number of seconds since 1970"),

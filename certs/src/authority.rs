@@ -19,6 +19,7 @@ mod models;
 mod publish;
 mod refusals;
 mod registry;
+pub(crate) mod template;
 mod transaction;
 mod web;
 
@@ -29,7 +30,9 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lineside_wire::{ClusterId, Enrolled, JoinParams, NodeId, RenewExpiredParams, RenewParams, SignedTrust};
+use lineside_wire::{
+    ClusterId, Enrolled, JoinParams, NodeId, RenewExpiredParams, RenewParams, SignedTrust, wall_clock,
+};
 use rand::RngExt as _;
 use rcgen::PublicKeyData as _;
 use rustls::sign::CertifiedKey;
@@ -49,7 +52,7 @@ use crate::{
     disk,
     passphrase::{self, CHARACTERS_MIN},
     pem::write as pem,
-    provider, template,
+    provider,
     x509::sha256,
 };
 use files::Files;
@@ -195,7 +198,7 @@ impl Authority {
             Some(passphrase) if passphrase.chars().count() < CHARACTERS_MIN => {
                 Err(AuthorityError::WeakPassphrase)
             }
-            _ => self.change_passphrase(passphrase, SystemTime::now()),
+            _ => self.change_passphrase(passphrase, wall_clock()),
         }
     }
 

@@ -17,6 +17,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lineside_wire::wall_clock;
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
@@ -58,7 +59,7 @@ impl Clock {
     /// The system's clock, not before this build.
     #[must_use]
     pub fn system() -> Self {
-        Self::reading(SystemTime::now)
+        Self::reading(wall_clock)
     }
 
     /// As [`Clock::system`], with another clock in the system's place: for tests and simulations.
@@ -230,7 +231,7 @@ mod tests {
         assert!(close(clock.now(), built_at()), "{:?}", clock.now());
         let behind = clock.behind().unwrap();
         assert!(close(in_1970() + behind, built_at()), "{behind:?}");
-        assert!(since_1970(1_750_000_000) < built_at() && built_at() <= SystemTime::now());
+        assert!(since_1970(1_750_000_000) < built_at() && built_at() <= wall_clock());
     }
 
     #[test]
@@ -238,7 +239,7 @@ mod tests {
         let clock = Clock::reading(in_2100);
         assert_eq!((clock.now(), clock.behind()), (in_2100(), None));
         assert!(Clock::system().behind().is_none());
-        assert!(close(Clock::default().now(), SystemTime::now()));
+        assert!(close(Clock::default().now(), wall_clock()));
     }
 
     #[test]
@@ -315,7 +316,7 @@ mod tests {
             clock.keep(data.path(), end).unwrap();
         }
         assert!(!data.path().join(FILE).exists());
-        assert!(close(Clock::kept_in(data.path()).now(), SystemTime::now()));
+        assert!(close(Clock::kept_in(data.path()).now(), wall_clock()));
     }
 
     #[test]

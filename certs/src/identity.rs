@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use self::files::{AUTHORITY, CERTIFICATE, KEY, Lock, SEED, TRUST, file, read, read_if_there, read_secret};
 use crate::{
-    Authority, IdentityError, Issued, Lifetimes, PeerIdentity, Renewal, Subject, Trust, Verdict,
+    Authority, IdentityError, Issued, Lifetimes, PeerIdentity, Renewal, Subject, Trust, TrustDecision,
     chain::{CHAIN_MAX, leads_to},
     disk,
     peer::holder,
@@ -151,8 +151,8 @@ impl Identity {
             let path = at.clone();
             let generation = holder.generation;
             return match trust.judge(&holder) {
-                Verdict::UnknownAuthority => Err(IdentityError::Retired { path, generation }),
-                Verdict::Trusted | Verdict::Revoked => Err(IdentityError::ForeignAuthority(path)),
+                TrustDecision::UnknownAuthority => Err(IdentityError::Retired { path, generation }),
+                TrustDecision::Trusted | TrustDecision::Revoked => Err(IdentityError::ForeignAuthority(path)),
             };
         }
         let key = PrivateKeyDer::from_pem_slice(&parts.key).map_err(|error| damaged(&places.key, error))?;
@@ -294,7 +294,7 @@ impl Identity {
     /// It has ended or was revoked, or this machine's clock is wrong.
     pub fn check_validity(&self, now: SystemTime) -> Result<(), IdentityError> {
         let name = || self.holder.name.clone();
-        if self.trust.judge(&self.holder) == Verdict::Revoked {
+        if self.trust.judge(&self.holder) == TrustDecision::Revoked {
             return Err(IdentityError::Revoked { name: name() });
         }
         match self.expires_in(now) {

@@ -89,6 +89,7 @@ mod authority;
 mod chain;
 mod clock;
 mod credentials;
+mod crypto;
 mod csr;
 mod encoding;
 mod error;
@@ -99,19 +100,17 @@ mod peer;
 mod pem;
 mod refusal;
 mod renewal;
+mod renewal_proof;
 mod request;
 pub mod roles;
 mod settings;
 mod show;
-mod template;
 mod tls;
 mod token;
 mod trust;
-mod web;
+mod web_certificate;
+mod web_name;
 mod x509;
-
-/// The files of all this.
-pub use lineside_disk as disk;
 
 pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeApiKey};
 pub use audit::note_model;
@@ -123,28 +122,34 @@ pub use authority::{
 };
 pub use clock::{CLOCK_SLACK, Clock};
 pub use credentials::Credentials;
+pub use crypto::{provider, web_provider};
 pub use csr::{CsrError, key_of_request};
 pub use error::IdentityError;
 pub use identity::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
+/// The files of all this.
+pub use lineside_disk as disk;
 pub use names::{parse_member_uri, server_name_of, server_name_of_any_member};
 pub use passphrase::{PassphraseFileError, read_passphrase};
-pub use peer::{PeerIdentity, PeerIdentityError, peer_identity};
+pub use peer::{PeerIdentity, peer_identity};
 pub use refusal::Refusal;
 pub use renewal::{Alarm, Renewal};
+pub use renewal_proof::RENEW_EXPORTER_LABEL;
 pub use request::{
-    CertificateRequest, EnrolError, RENEW_EXPORTER_LABEL, REQUEST_FILE, REQUEST_KEY_FILE, enrolled_from_pem,
-    enrolled_to_pem, request_from_pem,
+    CertificateRequest, EnrolError, REQUEST_FILE, REQUEST_KEY_FILE, enrolled_from_pem, enrolled_to_pem,
+    request_from_pem,
 };
 pub use settings::{InvalidRevision, revisions_digest};
 pub use show::CertificateSummary;
 pub use tls::{
     Joining, PresentedAuthority, TlsError, client_config, client_config_by, device_client_config,
-    join_client_config, join_server_name, outside_client_config, provider, server_config, server_config_by,
-    system_roots, web_client_verifier, web_provider,
+    join_client_config, join_server_name, outside_client_config, server_config, server_config_by,
+    system_roots, web_client_verifier,
 };
 pub use token::{
     InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, TOKEN_PORT,
     Token, TokenId,
 };
-pub use trust::{Trust, TrustError, Verdict};
-pub use web::{InvalidWebName, WebCertificate, WebName};
+pub use trust::{Trust, TrustDecision, TrustError};
+pub use web_certificate::WebCertificate;
+pub use web_name::{InvalidWebName, WebName};
+pub use x509::PeerIdentityError;

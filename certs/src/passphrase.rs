@@ -143,6 +143,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_key_that_a_release_sealed_with_a_byte_order_mark_opens_without_it() {
+        let file = seal("the key", "\u{feff}correct horse");
+        assert_eq!(open(&file, "correct horse").unwrap().as_str(), "the key");
+    }
+
+    #[test]
     fn what_was_sealed_opens_with_its_passphrase_alone() {
         let file = seal("the key", "correct horse");
         assert!(is_sealed(&file) && !file.contains("the key"));

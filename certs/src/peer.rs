@@ -7,7 +7,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::{
     names::{generation_of, parse_member_uri},
-    x509::{Facts, since_1970},
+    x509::{Facts, PeerIdentityError, since_1970},
 };
 
 /// The holder of a certificate: proven when it comes from a completed handshake.
@@ -27,23 +27,6 @@ pub struct PeerIdentity {
     pub serial: String,
     /// Generation of the authority that signed it, as the issuer's name says; 0 when that says none.
     pub generation: u32,
-}
-
-/// Why a certificate names no member.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PeerIdentityError {
-    /// There is none.
-    #[error("there is no certificate")]
-    NoCertificate,
-    /// It cannot be read.
-    #[error("the certificate cannot be read: {0}")]
-    Unreadable(String),
-    /// It has none or several URI names.
-    #[error("the certificate has {0} URI names; a member's has exactly one: it was not issued by lineside")]
-    UriCount(usize),
-    /// Its URI is no member's.
-    #[error("{0:?} is not a member name: expected spiffe://<cluster id>/<role>/<node id>")]
-    NotAMember(String),
 }
 
 /// Reads who the holder of a chain's leaf is. Says nothing about who signed it: the handshake has checked

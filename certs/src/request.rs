@@ -13,10 +13,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA25
 use serde_bytes::{ByteArray, ByteBuf};
 use zeroize::Zeroizing;
 
-pub use self::{
-    answer::{EnrolError, enrolled_from_pem, enrolled_to_pem, request_from_pem},
-    expired::RENEW_EXPORTER_LABEL,
-};
+pub use self::answer::{EnrolError, enrolled_from_pem, enrolled_to_pem, request_from_pem};
 use crate::{
     Identity, IdentityError, Issued, Token, csr,
     disk::{self, PUBLIC_MODE, SECRET_MODE},

@@ -9,7 +9,7 @@ use rustls::SignatureScheme;
 use rustls_pki_types::CertificateDer;
 
 use crate::{
-    Identity, PeerIdentity, Trust, Verdict,
+    Identity, PeerIdentity, Trust, TrustDecision,
     chain::CHAIN_MAX,
     peer::holder,
     x509::{Facts, sha256},
@@ -53,9 +53,9 @@ impl Trust {
         let signed = signed_bytes(signer.cluster, revision);
         key.verify(&signed, &header.signature).map_err(|_| InvalidRevision::NotSigned)?;
         match self.judge_shown(&signer, &chain) {
-            Verdict::Trusted => Ok(signer),
-            Verdict::Revoked => Err(InvalidRevision::Revoked),
-            Verdict::UnknownAuthority => Err(InvalidRevision::UnknownAuthority),
+            TrustDecision::Trusted => Ok(signer),
+            TrustDecision::Revoked => Err(InvalidRevision::Revoked),
+            TrustDecision::UnknownAuthority => Err(InvalidRevision::UnknownAuthority),
         }
     }
 }
@@ -91,7 +91,7 @@ fn signed_bytes(cluster: ClusterId, SettingsRevision { header, text }: &Settings
 mod tests {
     use std::time::{Duration, SystemTime};
 
-    use lineside_wire::{NodeId, RevisionId};
+    use lineside_wire::{NodeId, RevisionId, wall_clock};
 
     use super::*;
     use crate::{Authority, Revoke, Subject};
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_revision_of_an_own_administrator_is_valid() {
-        let (home, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let (home, now) = (tempfile::tempdir().unwrap(), wall_clock());
         let authority = Authority::create(&home.path().join("own"), "own", now).unwrap();
         let signed = identity(&authority, Role::Admin, now).sign_revision(revision()).unwrap();
         assert_eq!(verify(&authority, &signed), Ok(()));
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_revision_outlives_its_certificate_but_not_a_revocation_or_its_ca() {
-        let (home, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let (home, now) = (tempfile::tempdir().unwrap(), wall_clock());
         let last_week = now - Duration::from_secs(7 * 86_400);
         let authority = Authority::create(&home.path().join("own"), "own", last_week).unwrap();
         let expired = identity(&authority, Role::Admin, last_week).sign_revision(revision()).unwrap();

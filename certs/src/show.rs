@@ -3,14 +3,14 @@
 use std::time::{Duration, SystemTime};
 
 use lineside_wire::{ClusterId, NodeId, Role};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Serialize;
 
 use crate::{
     Alarm, Renewal,
     names::{generation_of, parse_cluster_uri},
-    peer::{PeerIdentityError, holder},
-    x509::{Facts, since_1970},
+    peer::holder,
+    x509::{Facts, PeerIdentityError, since_1970},
 };
 
 /// One certificate. An expired, a foreign or a meaningless one can be shown too: nothing is judged.

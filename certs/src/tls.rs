@@ -11,9 +11,8 @@ mod validity;
 use std::sync::Arc;
 
 use rustls::{
-    CipherSuite, ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, RootCertStore, ServerConfig,
     client::{ResolvesClientCert, Resumption, WebPkiServerVerifier},
-    crypto::{CryptoProvider, aws_lc_rs},
     server::{
         ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
         danger::ClientCertVerifier,
@@ -29,7 +28,7 @@ pub use self::{
     outside::{outside_client_config, system_roots},
 };
 use self::{join::JoinerCertificates, validity::EndOnlyVerifier};
-use crate::{Clock, Identity, JoinCertificates, Trust};
+use crate::{Clock, Identity, JoinCertificates, Trust, crypto::provider};
 
 /// Why an identity cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
@@ -40,33 +39,6 @@ impl TlsError {
     fn of(error: impl std::fmt::Display) -> Self {
         Self(error.to_string())
     }
-}
-
-/// The one crypto provider: aws-lc-rs, with the post-quantum key exchange X25519MLKEM768 preferred and
-/// AES-128-GCM, the fastest where the processor has AES, first among the ciphers.
-#[must_use]
-pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: std::sync::OnceLock<Arc<CryptoProvider>> = std::sync::OnceLock::new();
-    let provider = PROVIDER.get_or_init(|| {
-        let mut provider = aws_lc_rs::default_provider();
-        provider.cipher_suites.retain(|suite| suite.tls13().is_some());
-        provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        Arc::new(provider)
-    });
-    Arc::clone(provider)
-}
-
-/// The same provider for HTTPS, whose clients are not all as new as members are: with the suites of TLS 1.2 as well,
-/// where rustls is built with them. All of those have forward secrecy and authenticated encryption.
-#[must_use]
-pub fn web_provider() -> Arc<CryptoProvider> {
-    static PROVIDER: std::sync::OnceLock<Arc<CryptoProvider>> = std::sync::OnceLock::new();
-    let provider = PROVIDER.get_or_init(|| {
-        let mut provider = aws_lc_rs::default_provider();
-        provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        Arc::new(provider)
-    });
-    Arc::clone(provider)
 }
 
 /// Judges the certificates that clients of HTTPS show: only the cluster's, and none that was revoked. Who shows none is

@@ -62,7 +62,7 @@ pub(crate) struct Root {
 
 /// What a trust list says of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TrustDecision {
     /// It is one of us.
     Trusted,
     /// Its certificate or its node id was revoked.
@@ -71,7 +71,7 @@ pub enum Verdict {
     UnknownAuthority,
 }
 
-impl Verdict {
+impl TrustDecision {
     /// What a peer is told that may not stay; `None` for one that may.
     #[must_use]
     pub const fn refusal(self) -> Option<Refusal> {
@@ -283,9 +283,9 @@ impl Trust {
     /// says too little. Whoever stole the key of an authority can name another after the one that takes its place, and would
     /// stay when the stolen one has gone.
     #[must_use]
-    pub fn judge_shown(&self, peer: &PeerIdentity, chain: &[CertificateDer<'_>]) -> Verdict {
+    pub fn judge_shown(&self, peer: &PeerIdentity, chain: &[CertificateDer<'_>]) -> TrustDecision {
         match self.judge(peer) {
-            Verdict::Trusted if !leads_to(self, chain) => Verdict::UnknownAuthority,
+            TrustDecision::Trusted if !leads_to(self, chain) => TrustDecision::UnknownAuthority,
             verdict => verdict,
         }
     }
@@ -295,15 +295,15 @@ impl Trust {
     /// A generation above the newest that is known here is no reason against it: in a rotation of which this process has not
     /// heard yet, an authority that is known signs that generation's own key.
     #[must_use]
-    pub fn judge(&self, peer: &PeerIdentity) -> Verdict {
+    pub fn judge(&self, peer: &PeerIdentity) -> TrustDecision {
         let newest = self.roots.last().map_or(0, |root| root.generation);
         match self.root(peer.generation) {
-            _ if peer.cluster != self.cluster => Verdict::UnknownAuthority,
-            _ if self.revoked_nodes.contains(&peer.node) => Verdict::Revoked,
-            Some(root) if root.revoked.contains(&peer.serial) => Verdict::Revoked,
-            Some(_) => Verdict::Trusted,
-            None if newest < peer.generation => Verdict::Trusted,
-            None => Verdict::UnknownAuthority,
+            _ if peer.cluster != self.cluster => TrustDecision::UnknownAuthority,
+            _ if self.revoked_nodes.contains(&peer.node) => TrustDecision::Revoked,
+            Some(root) if root.revoked.contains(&peer.serial) => TrustDecision::Revoked,
+            Some(_) => TrustDecision::Trusted,
+            None if newest < peer.generation => TrustDecision::Trusted,
+            None => TrustDecision::UnknownAuthority,
         }
     }
 

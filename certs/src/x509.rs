@@ -8,15 +8,12 @@ use std::{
 use rustls_pki_types::CertificateDer;
 use x509_parser::{
     extensions::ParsedExtension,
-    prelude::{FromDer, GeneralName, X509Certificate},
+    prelude::{FromDer as _, GeneralName, X509Certificate},
     time::ASN1Time,
     x509::X509Name,
 };
 
-use crate::{
-    PeerIdentityError,
-    web::{WebName, is_below},
-};
+use crate::web_name::{WebName, is_below};
 
 /// What a certificate says. Nothing is judged here: not who signed it, not whether it is still valid.
 pub(crate) struct Facts {
@@ -165,6 +162,23 @@ pub(crate) fn readable(at: SystemTime) -> String {
     let month = u8::from(at.month());
     let day = at.day();
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", at.hour(), at.minute())
+}
+
+/// Why a certificate names no member.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerIdentityError {
+    /// There is none.
+    #[error("there is no certificate")]
+    NoCertificate,
+    /// It cannot be read.
+    #[error("the certificate cannot be read: {0}")]
+    Unreadable(String),
+    /// It has none or several URI names.
+    #[error("the certificate has {0} URI names; a member's has exactly one: it was not issued by lineside")]
+    UriCount(usize),
+    /// Its URI is no member's.
+    #[error("{0:?} is not a member name: expected spiffe://<cluster id>/<role>/<node id>")]
+    NotAMember(String),
 }
 
 #[cfg(test)]

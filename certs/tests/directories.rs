@@ -2,13 +2,13 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use lineside_certs::{Authority, AuthorityError, Identity, IdentityError, Subject};
-use lineside_wire::Role;
+use lineside_wire::{Role, wall_clock};
 use tempfile::TempDir;
 
 struct Machine {
@@ -21,7 +21,7 @@ impl Machine {
     }
 
     fn start(&self) -> Result<(Identity, bool), IdentityError> {
-        Identity::ensure(self.data.path(), "press", Role::Node, true, SystemTime::now())
+        Identity::ensure(self.data.path(), "press", Role::Node, true, wall_clock())
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -67,7 +67,7 @@ fn a_key_that_others_can_read_is_refused_with_the_fix() {
 #[test]
 fn nothing_is_made_where_that_is_not_wanted() {
     let machine = Machine::fresh();
-    let refused = Identity::ensure(machine.data.path(), "press", Role::Node, false, SystemTime::now());
+    let refused = Identity::ensure(machine.data.path(), "press", Role::Node, false, wall_clock());
     assert!(matches!(refused, Err(IdentityError::Missing(_))));
     assert_eq!(fs::read_dir(machine.data.path()).unwrap().count(), 0);
 }
@@ -111,8 +111,8 @@ fn parts_of_two_identities_do_not_make_one() {
 #[test]
 fn an_authority_is_never_made_twice_in_one_place() {
     let home = tempfile::tempdir().unwrap();
-    let first = Authority::create(home.path(), "floor", SystemTime::now()).unwrap();
-    let second = Authority::create(home.path(), "floor", SystemTime::now());
+    let first = Authority::create(home.path(), "floor", wall_clock()).unwrap();
+    let second = Authority::create(home.path(), "floor", wall_clock());
     assert!(matches!(second, Err(AuthorityError::Exists(_))));
     assert_eq!(Authority::load(home.path()).unwrap().cluster(), first.cluster());
 }
@@ -120,9 +120,9 @@ fn an_authority_is_never_made_twice_in_one_place() {
 #[test]
 fn a_name_that_no_certificate_can_carry_is_refused() {
     let home = tempfile::tempdir().unwrap();
-    let authority = Authority::create(home.path(), "floor", SystemTime::now()).unwrap();
+    let authority = Authority::create(home.path(), "floor", wall_clock()).unwrap();
     for name in ["", "  ", "a/b", "a\nb", &"x".repeat(65)] {
-        let refused = authority.issue(&Subject::new(Role::Node, name), SystemTime::now());
+        let refused = authority.issue(&Subject::new(Role::Node, name), wall_clock());
         assert!(matches!(refused, Err(AuthorityError::InvalidName(_))), "{name:?} was taken");
     }
 }
@@ -160,8 +160,8 @@ fn a_bundle_that_lost_its_end_is_named_wherever_it_was_cut() {
     // Two authorities, as during a rotation; the list of the cluster is not here to make up for one that is lost.
     fs::remove_file(machine.file("trust.bin")).unwrap();
     let authority = Authority::load(&machine.data.path().join("ca")).unwrap();
-    authority.rotation_start(SystemTime::now()).unwrap();
-    let issued = authority.issue(&Subject::new(Role::Node, "weld"), SystemTime::now()).unwrap();
+    authority.rotation_start(wall_clock()).unwrap();
+    let issued = authority.issue(&Subject::new(Role::Node, "weld"), wall_clock()).unwrap();
     let bundle = issued.authority.as_bytes();
     assert_eq!(issued.authority.matches("BEGIN").count(), 2);
     let first = bundle.len() - issued.authority.rfind("-----BEGIN").map(|at| bundle.len() - at).unwrap();
@@ -223,10 +223,10 @@ fn a_file_without_end_is_not_read_whole() {
 #[test]
 fn an_expired_identity_is_loaded_and_says_what_to_do() {
     let machine = Machine::fresh();
-    let long_ago = SystemTime::now() - Duration::from_secs(400 * 24 * 3600);
+    let long_ago = wall_clock() - Duration::from_secs(400 * 24 * 3600);
     let (press, made) = Identity::ensure(machine.data.path(), "press", Role::Node, true, long_ago).unwrap();
     assert!(made && machine.start().is_ok_and(|(found, made)| found.node() == press.node() && !made));
-    let error = press.check_validity(SystemTime::now()).unwrap_err();
+    let error = press.check_validity(wall_clock()).unwrap_err();
     assert!(matches!(error, IdentityError::Expired { .. }), "{error}");
     assert!(
         error.to_string().contains("lineside token create") && error.to_string().contains("set the clock")

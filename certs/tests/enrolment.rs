@@ -1,12 +1,12 @@
 //! The first certificate: by a token, and on a USB stick.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, time::SystemTime};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
 use lineside_certs::{
     Authority, CertificateRequest, EnrolError, Identity, IdentityError, Subject, TOKEN_LIFETIME, Token,
     TokenOrder, enrolled_from_pem, enrolled_to_pem, request_from_pem,
 };
-use lineside_wire::{CSR_BYTES_MAX, Enrolled, JoinParams, Role};
+use lineside_wire::{CSR_BYTES_MAX, Enrolled, JoinParams, Role, wall_clock};
 use tempfile::TempDir;
 
 struct Plant {
@@ -17,7 +17,7 @@ struct Plant {
 impl Plant {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "plant 2", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
         Self { home, authority }
     }
 
@@ -27,13 +27,13 @@ impl Plant {
 
     fn token(&self) -> Token {
         let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
-        self.authority.create_token(&order, SystemTime::now()).unwrap().at(vec!["127.0.0.1:7443".to_owned()])
+        self.authority.create_token(&order, wall_clock()).unwrap().at(vec!["127.0.0.1:7443".to_owned()])
     }
 
     /// What `certs sign` answers to the request in a file.
     fn signed(&self, request: &str) -> Enrolled {
         let subject = Subject::new(Role::Client, "camera-4");
-        self.authority.sign(&request_from_pem(request).unwrap(), &subject, SystemTime::now()).unwrap()
+        self.authority.sign(&request_from_pem(request).unwrap(), &subject, wall_clock()).unwrap()
     }
 }
 
@@ -46,14 +46,14 @@ fn one_line_makes_a_member() {
     let request = CertificateRequest::new();
     let exporter = [3; 32];
     let params: JoinParams = request.join_params(&token, Role::Node, "press", &exporter);
-    let answer = plant.authority.join(&params, &exporter, "10.0.0.7", SystemTime::now()).unwrap();
+    let answer = plant.authority.join(&params, &exporter, "10.0.0.7", wall_clock()).unwrap();
     let issued = request.complete(&answer, Some(token.authority())).unwrap();
     Identity::store(&plant.place("press"), &issued).unwrap();
 
     let press = Identity::load(&plant.place("press")).unwrap();
     assert_eq!((press.cluster(), press.name()), (plant.authority.cluster(), "press"));
     assert_eq!(press.trust().stamp().number, Identity::of(&issued).unwrap().trust().stamp().number);
-    press.check_validity(SystemTime::now()).unwrap();
+    press.check_validity(wall_clock()).unwrap();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_machine_without_a_network_is_enrolled_by_files() {
 #[test]
 fn an_answer_survives_the_file_also_during_a_rotation() {
     let plant = Plant::new();
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     let answer = plant.signed(&CertificateRequest::new().pem());
     assert_eq!(answer.certificates.len(), 2, "the new authority's key, signed by the old one, goes along");
     let read = enrolled_from_pem(&enrolled_to_pem(&answer)).unwrap();
@@ -184,7 +184,7 @@ fn a_kept_request_is_private_whole_and_never_replaced() {
 #[test]
 fn a_client_identity_is_one_pair_of_files() {
     let plant = Plant::new();
-    let issued = plant.authority.issue(&Subject::new(Role::Client, "camera-4"), SystemTime::now()).unwrap();
+    let issued = plant.authority.issue(&Subject::new(Role::Client, "camera-4"), wall_clock()).unwrap();
     let certificate = plant.place("camera.pem");
     let key = plant.place("camera.key");
     fs::write(&certificate, format!("{}{}", issued.certificate, issued.authority)).unwrap();
@@ -204,7 +204,7 @@ fn a_client_identity_is_one_pair_of_files() {
     );
     fs::write(&certificate, &issued.authority).unwrap();
     assert!(matches!(Identity::load_pair(&certificate, &key), Err(IdentityError::Damaged { .. })));
-    let other = plant.authority.issue(&Subject::new(Role::Client, "camera-5"), SystemTime::now()).unwrap();
+    let other = plant.authority.issue(&Subject::new(Role::Client, "camera-5"), wall_clock()).unwrap();
     fs::write(&certificate, format!("{}{}", other.certificate, other.authority)).unwrap();
     assert!(matches!(Identity::load_pair(&certificate, &key), Err(IdentityError::KeyMismatch(_))));
 }

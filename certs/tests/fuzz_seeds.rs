@@ -15,7 +15,7 @@ use lineside_certs::{
 };
 use lineside_wire::{
     ApiKey, ClusterId, Enrolled, JoinParams, NodeId, RenewParams, RevokedApiKey, Role, SignedTrust,
-    TrustList, TrustedAuthority, decode_part,
+    TrustList, TrustedAuthority, decode_part, wall_clock,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
@@ -167,7 +167,7 @@ struct TestCa {
 impl TestCa {
     fn open() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let now = SystemTime::now();
+        let now = wall_clock();
         let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
         Self { _home: home, authority, now }
     }

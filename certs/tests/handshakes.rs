@@ -11,7 +11,7 @@ use lineside_certs::{
     Authority, Clock, Identity, Issued, Refusal, Subject, client_config, join_client_config,
     join_server_name, peer_identity, server_config, server_name_of, server_name_of_any_member,
 };
-use lineside_wire::Role;
+use lineside_wire::{Role, wall_clock};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, HandshakeKind, NamedGroup, ProtocolVersion,
@@ -29,12 +29,12 @@ struct Cluster {
 impl Cluster {
     fn new(name: &str) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), name, SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), name, wall_clock()).unwrap();
         Self { home, authority }
     }
 
     fn member(&self, role: Role, name: &str) -> Identity {
-        self.member_since(role, name, SystemTime::now())
+        self.member_since(role, name, wall_clock())
     }
 
     fn member_since(&self, role: Role, name: &str, issued_at: SystemTime) -> Identity {
@@ -162,7 +162,7 @@ fn a_client_cannot_pose_as_a_member() {
 #[test]
 fn a_member_cannot_pose_as_one_that_has_the_authoritys_key() {
     let cluster = Cluster::new("floor");
-    let issued = cluster.authority.issue(&Subject::new(Role::Node, "press"), SystemTime::now()).unwrap();
+    let issued = cluster.authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
     // It shows what a holder of the key shows: its certificate, and the authority's behind it.
     let certificate = issued.certificate.clone() + &cluster.authority.certificate();
     let press = Identity::of(&Issued { certificate, ..issued }).unwrap();
@@ -200,10 +200,10 @@ fn an_authority_can_sign_for_names_of_its_own_cluster_alone() {
 #[test]
 fn an_expired_certificate_can_be_shown_and_is_refused() {
     let cluster = Cluster::new("floor");
-    let long_ago = SystemTime::now() - Duration::from_secs(400 * 24 * 3600);
+    let long_ago = wall_clock() - Duration::from_secs(400 * 24 * 3600);
     let press = cluster.member_since(Role::Node, "press", long_ago);
     let gateway = cluster.member(Role::Gateway, "gateway");
-    assert_eq!(press.expires_in(SystemTime::now()), None);
+    assert_eq!(press.expires_in(wall_clock()), None);
     assert!(meet(&gateway, &press, &own_name(&press)).is_err());
     assert!(meet(&press, &gateway, &own_name(&gateway)).is_err());
 }
@@ -212,7 +212,7 @@ fn an_expired_certificate_can_be_shown_and_is_refused() {
 fn an_admin_certificate_lasts_a_day() {
     let cluster = Cluster::new("floor");
     let admin = cluster.member(Role::Admin, "anna");
-    let left = admin.expires_in(SystemTime::now()).unwrap();
+    let left = admin.expires_in(wall_clock()).unwrap();
     assert!(Duration::from_secs(23 * 3600) < left && left <= Duration::from_secs(24 * 3600));
 }
 

@@ -10,7 +10,7 @@ use lineside_certs::{
     Alarm, Authority, CertificateRequest, CertificateSummary, EnrolError, Identity, IdentityError, Issued,
     Revoke, Subject, Trust, TrustError,
 };
-use lineside_wire::{Enrolled, NodeId, RenewParams, Role};
+use lineside_wire::{Enrolled, NodeId, RenewParams, Role, wall_clock};
 use tempfile::TempDir;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -23,7 +23,7 @@ struct Plant {
 impl Plant {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "plant 2", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
         Self { home, authority }
     }
 
@@ -32,7 +32,7 @@ impl Plant {
     }
 
     fn member(&self, role: Role, name: &str) -> Identity {
-        let issued = self.authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+        let issued = self.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
         Identity::store(&self.place(name), &issued).unwrap();
         self.load(name)
     }
@@ -44,7 +44,7 @@ impl Plant {
     /// What the authority answers to a member that asks for a new certificate.
     fn answer(&self, present: &Identity, request: &CertificateRequest) -> Enrolled {
         let params = RenewParams { csr: request.csr().to_vec().into() };
-        self.authority.renew(present.holder(), &params, SystemTime::now()).unwrap()
+        self.authority.renew(present.holder(), &params, wall_clock()).unwrap()
     }
 
     fn renewed(&self, present: &Identity) -> Issued {
@@ -81,7 +81,7 @@ fn a_trust_list_comes_along_and_is_never_taken_back() {
     let plant = Plant::new();
     let before = plant.member(Role::Node, "press");
     let stranger = NodeId::from_bytes([7; 16]);
-    plant.authority.revoke(&Revoke::Node(stranger), SystemTime::now()).unwrap();
+    plant.authority.revoke(&Revoke::Node(stranger), wall_clock()).unwrap();
     let after = plant.renew("press");
     assert!(before.trust().stamp() < after.trust().stamp());
 
@@ -102,7 +102,7 @@ fn a_newer_trust_list_is_stored_with_its_authorities() {
     let plant = Plant::new();
     let press = plant.member(Role::Node, "press");
     assert_eq!(authorities(&plant.place("press")), 1);
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     let newer = press.trust().succeed(&plant.authority.trust().unwrap()).unwrap();
     let live = press.with_trust(newer.clone());
     Identity::store_trust(&plant.place("press"), &newer).unwrap();
@@ -120,12 +120,12 @@ fn a_newer_trust_list_is_stored_with_its_authorities() {
 fn a_member_goes_through_a_rotation_by_renewals() {
     let plant = Plant::new();
     let before = plant.member(Role::Gateway, "gateway");
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     // Although all that it trusts is the first generation: the second one's key is signed by it.
     let between = plant.renew("gateway");
     assert_eq!((before.holder().generation, between.holder().generation), (1, 2));
     assert_eq!((between.trust().issuing(), authorities(&plant.place("gateway"))), (2, 2));
-    plant.authority.rotation_finish(SystemTime::now()).unwrap();
+    plant.authority.rotation_finish(wall_clock()).unwrap();
     let after = plant.renew("gateway");
     assert_eq!((after.holder().generation, authorities(&plant.place("gateway"))), (2, 1));
     assert_eq!(after.node(), before.node());
@@ -135,7 +135,7 @@ fn a_member_goes_through_a_rotation_by_renewals() {
 fn a_member_that_knows_only_the_first_generation_takes_a_certificate_of_the_second() {
     let plant = Plant::new();
     let press = plant.member(Role::Node, "press");
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     let request = CertificateRequest::new();
     let mut answer = plant.answer(&press, &request);
     answer.trust = press.trust().signed().unwrap().clone();
@@ -150,9 +150,9 @@ fn a_member_that_knows_only_the_first_generation_takes_a_certificate_of_the_seco
 fn a_member_that_missed_a_whole_rotation_is_told_to_join_anew() {
     let plant = Plant::new();
     let press = plant.member(Role::Node, "press");
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     let between = plant.authority.trust().unwrap();
-    plant.authority.rotation_finish(SystemTime::now()).unwrap();
+    plant.authority.rotation_finish(wall_clock()).unwrap();
     let latest = plant.authority.trust().unwrap();
     let trust = press.trust().succeed(&between).unwrap().succeed(&latest).unwrap();
     Identity::store_trust(&plant.place("press"), &trust).unwrap();
@@ -183,7 +183,7 @@ fn what_is_no_renewal_of_this_member_is_refused() {
     let stranger = elsewhere.member(Role::Node, "press");
     let mut of_strangers = answer.clone();
     of_strangers.trust = elsewhere.authority.trust().unwrap();
-    elsewhere.authority.revoke(&Revoke::Node(weld.node()), SystemTime::now()).unwrap();
+    elsewhere.authority.revoke(&Revoke::Node(weld.node()), wall_clock()).unwrap();
     let newer_of_strangers = Enrolled { trust: elsewhere.authority.trust().unwrap(), ..answer.clone() };
     for foreign in [of_strangers, newer_of_strangers] {
         let error = request.renew(&press, &foreign).err().unwrap();
@@ -204,7 +204,7 @@ fn what_is_no_renewal_of_this_member_is_refused() {
 
     // The authority's clock is behind: what it gives ends before what is there.
     let params = RenewParams { csr: request.csr().to_vec().into() };
-    let yesterday = SystemTime::now() - DAY;
+    let yesterday = wall_clock() - DAY;
     if let Ok(answer) = plant.authority.renew(press.holder(), &params, yesterday) {
         assert_eq!(request.renew(&press, &answer).err(), Some(EnrolError::EndsEarlier));
     }
@@ -215,10 +215,10 @@ fn what_is_no_renewal_of_this_member_is_refused() {
 fn a_member_that_was_revoked_says_so_at_its_next_start() {
     let plant = Plant::new();
     let press = plant.member(Role::Node, "press");
-    plant.authority.revoke(&Revoke::Node(press.node()), SystemTime::now()).unwrap();
+    plant.authority.revoke(&Revoke::Node(press.node()), wall_clock()).unwrap();
     let trust = press.trust().succeed(&plant.authority.trust().unwrap()).unwrap();
     Identity::store_trust(&plant.place("press"), &trust).unwrap();
-    let error = plant.load("press").check_validity(SystemTime::now()).unwrap_err();
+    let error = plant.load("press").check_validity(wall_clock()).unwrap_err();
     assert!(matches!(error, IdentityError::Revoked { .. }), "{error}");
 }
 
@@ -247,9 +247,9 @@ fn a_certificate_shows_who_signed_it_and_when_it_is_renewed() {
     let seconds = |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     assert_eq!(summary.renewal_from, Some(seconds(press.renewal().due_at(0.0))));
     assert_eq!(summary.renewal_until, Some(seconds(press.renewal().due_at(1.0))));
-    assert_eq!(summary.alarm(SystemTime::now()), Alarm::None);
-    assert_eq!(summary.alarm(SystemTime::now() + 12 * DAY), Alarm::Warn);
-    assert_eq!(summary.alarm(SystemTime::now() + 15 * DAY), Alarm::Expired);
+    assert_eq!(summary.alarm(wall_clock()), Alarm::None);
+    assert_eq!(summary.alarm(wall_clock() + 12 * DAY), Alarm::Warn);
+    assert_eq!(summary.alarm(wall_clock() + 15 * DAY), Alarm::Expired);
     plant.member(Role::Admin, "anna");
     for unrenewed in [shown("press", "ca.pem"), shown("anna", "cert.pem")] {
         assert_eq!((unrenewed.renewal_from, unrenewed.renewal_until), (None, None));

@@ -7,14 +7,15 @@ use std::{
 
 use lineside_certs::{
     Authority, Clock, Identity, JoinCertificates, Joining, PeerIdentity, PresentedAuthority, Revoke, Subject,
-    Trust, TrustError, Verdict, client_config_by, join_client_config, join_server_name, peer_identity,
+    Trust, TrustDecision, TrustError, client_config_by, join_client_config, join_server_name, peer_identity,
     provider, server_config_by, server_name_of, server_name_of_any_member, web_client_verifier, web_provider,
 };
-use lineside_wire::{Role, SignedTrust};
+use lineside_wire::{Role, SignedTrust, wall_clock};
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer},
 };
+use rustls_pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
 const ALPN: &[u8] = b"lineside/1";
@@ -28,7 +29,7 @@ struct TestCa {
 impl TestCa {
     fn open() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         Self { _home: home, authority }
     }
 
@@ -37,17 +38,17 @@ impl TestCa {
     }
 
     fn member(&self, role: Role, name: &str) -> Identity {
-        let issued = self.authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+        let issued = self.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
         let identity = Identity::of(&issued).unwrap();
         identity.with_trust(Trust::own(&self.says()).unwrap())
     }
 
     fn revoke(&self, member: &Identity) {
-        self.authority.revoke(&Revoke::Node(member.node()), SystemTime::now()).unwrap();
+        self.authority.revoke(&Revoke::Node(member.node()), wall_clock()).unwrap();
     }
 
     fn join_certificates(&self, ca: &Identity) -> JoinCertificates {
-        self.authority.join_certificates(ca.node(), SystemTime::now()).unwrap()
+        self.authority.join_certificates(ca.node(), wall_clock()).unwrap()
     }
 }
 
@@ -116,7 +117,7 @@ fn who_is_revoked_is_refused_by_those_who_have_heard_of_it_in_both_directions() 
     ca.revoke(&press);
     meet(&gateway, &press).unwrap();
     let gateway = told(&gateway, &ca.says());
-    assert_eq!(gateway.trust().judge(press.holder()), Verdict::Revoked);
+    assert_eq!(gateway.trust().judge(press.holder()), TrustDecision::Revoked);
     assert!(is_revoked(&meet(&gateway, &press)) && is_revoked(&meet(&press, &gateway)));
     let weld = ca.member(Role::Node, "weld");
     meet(&gateway, &weld).unwrap();
@@ -131,13 +132,13 @@ fn one_certificate_alone_can_be_revoked_and_its_node_stays() {
     let press = ca.member(Role::Node, "press");
     let gateway = ca.member(Role::Gateway, "gateway");
     let serial = press.holder().serial.clone();
-    ca.authority.revoke(&Revoke::Serial(serial), SystemTime::now()).unwrap();
+    ca.authority.revoke(&Revoke::Serial(serial), wall_clock()).unwrap();
     let gateway = told(&gateway, &ca.says());
     assert!(is_revoked(&meet(&press, &gateway)));
     let role = press.role();
     let node = press.node();
     let name = press.name().to_owned();
-    let issued = ca.authority.issue(&Subject { role, node, name }, SystemTime::now()).unwrap();
+    let issued = ca.authority.issue(&Subject { role, node, name }, wall_clock()).unwrap();
     meet(&Identity::of(&issued).unwrap(), &gateway).unwrap();
 }
 
@@ -146,7 +147,7 @@ fn a_rotation_lets_everybody_meet_until_it_ends() {
     let ca = TestCa::open();
     let old = ca.member(Role::Node, "old");
     let other = ca.member(Role::Node, "other");
-    ca.authority.rotation_start(SystemTime::now()).unwrap();
+    ca.authority.rotation_start(wall_clock()).unwrap();
     let new = ca.member(Role::Node, "new");
     let peer: &PeerIdentity = new.holder();
     assert_eq!((peer.generation, old.trust().issuing(), new.trust().issuing()), (2, 1, 2));
@@ -154,7 +155,7 @@ fn a_rotation_lets_everybody_meet_until_it_ends() {
     for (one, another) in [(&old, &new), (&heard, &new), (&old, &heard)] {
         meet(one, another).unwrap();
         meet(another, one).unwrap();
-        assert_eq!(one.trust().judge(another.holder()), Verdict::Trusted);
+        assert_eq!(one.trust().judge(another.holder()), TrustDecision::Trusted);
     }
     // A revocation by the new authority reaches those who know it, and one by the old still counts.
     ca.revoke(&new);
@@ -162,9 +163,9 @@ fn a_rotation_lets_everybody_meet_until_it_ends() {
     let heard = told(&heard, &ca.says());
     assert!(is_revoked(&meet(&heard, &new)) && is_revoked(&meet(&heard, &old)));
 
-    ca.authority.rotation_finish(SystemTime::now()).unwrap();
+    ca.authority.rotation_finish(wall_clock()).unwrap();
     let after = told(&heard, &ca.says());
-    assert_eq!(after.trust().judge(other.holder()), Verdict::UnknownAuthority);
+    assert_eq!(after.trust().judge(other.holder()), TrustDecision::UnknownAuthority);
     assert!(meet(&other, &after).is_err());
     assert_eq!(other.trust().succeed(&ca.says()).unwrap_err(), TrustError::NotSigned);
     meet(&ca.member(Role::Node, "last"), &ca.member(Role::Node, "late")).unwrap();
@@ -175,7 +176,7 @@ fn what_was_signed_by_a_clock_that_was_ahead_is_taken_by_those_whose_clocks_are_
     let ca = TestCa::open();
     let press = ca.member(Role::Node, "press");
     let month = Duration::from_secs(30 * 24 * 3600);
-    let now = SystemTime::now();
+    let now = wall_clock();
     let signed = |at: SystemTime| {
         let issued = ca.authority.issue(&Subject::new(Role::Node, "weld"), at).unwrap();
         Identity::of(&issued).unwrap().with_trust(Trust::own(&ca.says()).unwrap())
@@ -224,7 +225,7 @@ fn a_joiner_meets_the_authority_of_its_token_and_no_other() {
 fn during_a_rotation_tokens_of_both_generations_meet_their_authority() {
     let ca = TestCa::open();
     let first = ca.authority.fingerprint();
-    ca.authority.rotation_start(SystemTime::now()).unwrap();
+    ca.authority.rotation_start(wall_clock()).unwrap();
     let second = ca.authority.fingerprint();
     assert_ne!(first, second);
     let holder = ca.member(Role::Node, "ca");
@@ -326,7 +327,7 @@ fn who_shows_the_right_authority_without_its_signature_is_no_office() {
 
 /// A certificate of the authority's, for TLS as others do it.
 fn pair(ca: &TestCa, role: Role, name: &str) -> (Identity, CertificateDer<'static>, PrivateKeyDer<'static>) {
-    let issued = ca.authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+    let issued = ca.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
     (Identity::of(&issued).unwrap(), certificate, key)

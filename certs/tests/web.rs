@@ -1,17 +1,12 @@
 //! Certificates for HTTPS: what clients may believe of them, and what nobody must.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt as _,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{fs, os::unix::fs::PermissionsExt as _, sync::Arc, time::Duration};
 
 use lineside_certs::{
     Authority, CertificateRequest, EnrolError, Identity, PeerIdentityError, RenewRefusal, Revoke, Subject,
     WebCertificate, client_config, peer_identity, provider, server_config, server_name_of,
 };
-use lineside_wire::{Enrolled, Role, WEB_NAMES_MAX, WebParams};
+use lineside_wire::{Enrolled, Role, WEB_NAMES_MAX, WebParams, wall_clock};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
@@ -29,7 +24,7 @@ struct Plant {
 impl Plant {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "plant 2", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
         let press = member(&authority, &home, Role::Node, "press");
         Self { home, authority, press }
     }
@@ -37,7 +32,7 @@ impl Plant {
     fn answer(&self, request: &CertificateRequest, names: &[&str]) -> Result<Enrolled, RenewRefusal> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let params = WebParams { csr: request.csr().to_vec().into(), names };
-        self.authority.web(self.press.holder(), &params, SystemTime::now())
+        self.authority.web(self.press.holder(), &params, wall_clock())
     }
 
     fn certificate(&self, names: &[&str]) -> WebCertificate {
@@ -47,7 +42,7 @@ impl Plant {
 }
 
 fn member(authority: &Authority, home: &TempDir, role: Role, name: &str) -> Identity {
-    let issued = authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+    let issued = authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
     Identity::store(&home.path().join(name), &issued).unwrap();
     Identity::load(&home.path().join(name)).unwrap()
 }
@@ -136,7 +131,7 @@ fn whoever_lost_its_right_or_is_no_member_gets_none() {
         csr: CertificateRequest::new().csr().to_vec().into(),
         names: vec!["press.local".to_owned()],
     };
-    let now = SystemTime::now();
+    let now = wall_clock();
     assert!(matches!(
         plant.authority.web(client.holder(), &params, now),
         Err(RenewRefusal::Role(Role::Client))
@@ -213,7 +208,7 @@ fn during_a_rotation_clients_of_the_old_and_of_the_new_authority_get_in() {
     let plant = Plant::new();
     let old = plant.press.trust().authorities_pem();
     let before = plant.certificate(&["press.local", "10.0.0.7"]);
-    plant.authority.rotation_start(SystemTime::now()).unwrap();
+    plant.authority.rotation_start(wall_clock()).unwrap();
     let after = plant.certificate(&["press.local", "10.0.0.7"]);
     for (authorities, name) in [
         (&old, "press.local"),
@@ -234,7 +229,7 @@ fn it_lives_as_long_as_members_certificates_and_a_month_at_most() {
     let day = Duration::from_secs(24 * 3600);
     // Reckoned from now: the begin is a day back.
     let days = |certificate: &WebCertificate| {
-        let left = certificate.life().not_after.duration_since(SystemTime::now()).unwrap();
+        let left = certificate.life().not_after.duration_since(wall_clock()).unwrap();
         (left + day / 2).as_secs() / day.as_secs()
     };
     assert_eq!(days(&plant.certificate(&["press.local"])), 14);
@@ -242,7 +237,7 @@ fn it_lives_as_long_as_members_certificates_and_a_month_at_most() {
     let authority = Authority::load(&plant.home.path().join("ca")).unwrap().with_lifetimes(lifetimes);
     let request = CertificateRequest::new();
     let params = WebParams { csr: request.csr().to_vec().into(), names: vec!["press.local".to_owned()] };
-    let answer = authority.web(plant.press.holder(), &params, SystemTime::now()).unwrap();
+    let answer = authority.web(plant.press.holder(), &params, wall_clock()).unwrap();
     assert_eq!(days(&WebCertificate::of(&request, &plant.press, &answer).unwrap()), 30);
 }
 

@@ -3,7 +3,7 @@
 mod connect;
 mod expired;
 mod join;
-mod keeper;
+mod trust_agent;
 mod watch;
 
 use std::{sync::Arc, time::Duration};
@@ -74,7 +74,7 @@ impl Client {
         let shared = Shared::connect(identity.credentials(), addresses).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&shared).keep_fresh());
-        tasks.spawn(keeper::keep_trusted(Arc::clone(&shared), identity.clone()));
+        tasks.spawn(trust_agent::keep_trusted(Arc::clone(&shared), identity.clone()));
         Ok(Self { inner: Arc::new(Inner { shared, identity, _tasks: tasks }), tries: None })
     }
 

@@ -7,19 +7,19 @@ mod failure;
 
 use std::{
     net::SocketAddr,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use lineside_certs::{CertificateRequest, Issued, Token};
 use lineside_mesh::JOIN_TIME_MAX;
-use lineside_wire::{Enrolled, Role};
+use lineside_wire::{Enrolled, Role, wall_clock};
 use tokio::{
     net::lookup_host,
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tracing::{debug, info, warn};
 
-use failure::Verdict;
+use failure::NextStep;
 pub use failure::{EnrolFailure, TokenFate, Tried, TryError};
 
 /// Longest time for all addresses together: a person waits for it. It begins anew with each turn that was waited for.
@@ -67,7 +67,7 @@ pub async fn enrol(token: &Token, role: Role, name: &str) -> Result<Issued, Enro
 
 /// Certificates are judged by clocks: one that is wrong is best set now.
 fn tell_clock(address: SocketAddr, theirs: u64) {
-    let ours = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let ours = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     if ours.abs_diff(theirs) > CLOCK_APART_MAX.as_secs() {
         let ahead_s = i128::from(theirs) - i128::from(ours);
         warn!(%address, %ahead_s, "the CA host's clock is ahead of this machine's: set the one that is \
@@ -145,11 +145,11 @@ impl JoinAttempt<'_> {
                 match &error {
                     TryError::Unresolved(_) | TryError::NoTimeLeft => {}
                     TryError::Late { .. } => *fate = TokenFate::MaybeUsed,
-                    TryError::Join(error) => match Verdict::of(error) {
-                        Verdict::Elsewhere => {}
-                        Verdict::MaybeUsed => *fate = TokenFate::MaybeUsed,
-                        Verdict::Again(after) => round.again_after(after),
-                        Verdict::Refused(fate) => {
+                    TryError::Join(error) => match NextStep::of(error) {
+                        NextStep::Elsewhere => {}
+                        NextStep::MaybeUsed => *fate = TokenFate::MaybeUsed,
+                        NextStep::Again(after) => round.again_after(after),
+                        NextStep::Refused(fate) => {
                             let error = error.clone();
                             return Err(EnrolFailure::Refused { address, error, fate });
                         }

@@ -33,10 +33,10 @@
 //! All tries together are at most as many as the pool's setting says (three, if it says nothing), and of those that may
 //! have run the model at most two.
 
+mod attempt_failure;
 mod stall;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 use std::{num::NonZeroU8, time::Duration};
 
@@ -45,10 +45,8 @@ use lineside_wire::{CallContext, Executed, InferParams, NodeId};
 use smallvec::SmallVec;
 
 use crate::{Outcome, balancer::NoLease, call::CallError};
-use verdict::{Verdict, deadly};
-
-pub(crate) use verdict::error_of;
-
+pub(crate) use attempt_failure::error_of;
+use attempt_failure::{AttemptFailure, deadly};
 pub(crate) use stall::{Due, Patience, Sign, StallDetector, TooLong, due};
 
 /// Tries of one call that may have run the model: the second may answer for the first, a third would most likely
@@ -187,46 +185,46 @@ impl History {
         left: Duration,
         chance: f64,
     ) -> (Outcome, Next) {
-        let verdict = Verdict::of(&failure);
+        let verdict = AttemptFailure::of(&failure);
         let outcome = verdict.outcome(&failure);
         (outcome, self.follow(verdict, failure, is_doubled, left, chance))
     }
 
     fn follow(
         &mut self,
-        verdict: Verdict,
+        verdict: AttemptFailure,
         failure: CallFailure,
         is_doubled: bool,
         left: Duration,
         chance: f64,
     ) -> Next {
         match verdict {
-            Verdict::Full { retry_after } => {
+            AttemptFailure::Full { retry_after } => {
                 self.full += 1;
                 self.retry_after = [self.retry_after, retry_after].into_iter().flatten().min();
             }
-            Verdict::NotHere => self.not_here += 1,
-            Verdict::NoState if self.of_session => self.no_state = Some(error_of(failure, self.tries)),
-            Verdict::Leaving | Verdict::NotNow | Verdict::NothingSent => {
+            AttemptFailure::NotHere => self.not_here += 1,
+            AttemptFailure::NoState if self.of_session => self.no_state = Some(error_of(failure, self.tries)),
+            AttemptFailure::Leaving | AttemptFailure::NotNow | AttemptFailure::NothingSent => {
                 if self.reasons.len() < REASONS_MAX {
                     self.reasons.push(failure.to_string());
                 } else {
                     self.unnamed += 1;
                 }
             }
-            Verdict::Broken => return self.repeat(failure, is_doubled, left, chance),
-            Verdict::ModelFailed => return self.second_opinion(failure, is_doubled),
-            Verdict::Late(executed) if is_doubled => {
+            AttemptFailure::Broken => return self.repeat(failure, is_doubled, left, chance),
+            AttemptFailure::ModelFailed => return self.second_opinion(failure, is_doubled),
+            AttemptFailure::Late(executed) if is_doubled => {
                 self.runs += u8::from(executed != Executed::No);
                 return Next::Wait;
             }
-            Verdict::Late(executed) => return Next::GiveUp(self.late(executed)),
-            Verdict::LostBehind if is_doubled => {
+            AttemptFailure::Late(executed) => return Next::GiveUp(self.late(executed)),
+            AttemptFailure::LostBehind if is_doubled => {
                 self.runs += 1;
                 self.broken = Some(error_of(failure, self.tries));
                 return Next::Wait;
             }
-            Verdict::NoState | Verdict::LostBehind | Verdict::Wrong => {
+            AttemptFailure::NoState | AttemptFailure::LostBehind | AttemptFailure::Wrong => {
                 let error = error_of(failure, self.tries);
                 return Next::GiveUp(self.last_word(error));
             }

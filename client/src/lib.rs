@@ -5,7 +5,7 @@
 //!                │ ──failed──> failover (pure: what now)        client programs use them for the gateways
 //!                │ ──repeat──> budget   (pure: how often)
 //!                └──call────> mesh ──QUIC──> peer
-//!   enrol  ──token──> certificate        keeper ──> newer trust lists, a renewed certificate
+//!   enrol  ──token──> certificate        trust_agent ──> newer trust lists, a renewed certificate
 //! ```
 //!
 //! A program begins with one token (`lineside token create --role client`): with it it becomes a client, and keeps the

@@ -79,7 +79,7 @@ pub(crate) enum Answer {
 
 /// What a dial came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DialOutcome {
     Reached,
     /// The address is our own, as in a list of seeds that all machines share.
     Ourselves,
@@ -317,7 +317,7 @@ impl DialSchedule {
     }
 
     /// Takes in how a dial ended.
-    pub(crate) fn ended(&mut self, dial: Dial, answer: Answer, now: Instant) -> Verdict {
+    pub(crate) fn ended(&mut self, dial: Dial, answer: Answer, now: Instant) -> DialOutcome {
         self.in_flight.remove(&dial);
         self.dialled.insert(dial.address, now);
         let jitter = self.rng.random_range(0.8..1.2);
@@ -329,16 +329,16 @@ impl DialSchedule {
         place.failures = place.failures.saturating_add(1);
         let verdict = judge(dial, answer, own, place.failures);
         match (verdict, answer) {
-            (Verdict::Reached, Answer::Member(node)) => {
+            (DialOutcome::Reached, Answer::Member(node)) => {
                 (place.failures, place.reached) = (0, Some(node));
                 self.reached(node, now);
             }
-            (Verdict::Ourselves, _) => place.reached = Some(own),
-            (Verdict::Double, _) => place.failures = 0,
-            (Verdict::WrongIdentity | Verdict::NoMember, _) => {
+            (DialOutcome::Ourselves, _) => place.reached = Some(own),
+            (DialOutcome::Double, _) => place.failures = 0,
+            (DialOutcome::WrongIdentity | DialOutcome::NoMember, _) => {
                 place.quarantined_until = Some(now + QUARANTINE);
             }
-            (Verdict::Reached | Verdict::Failed(_), _) => {}
+            (DialOutcome::Reached | DialOutcome::Failed(_), _) => {}
         }
         self.tidy();
         verdict
@@ -407,17 +407,17 @@ impl DialSchedule {
     }
 }
 
-fn judge(dial: Dial, answer: Answer, own: NodeId, failures: u32) -> Verdict {
+fn judge(dial: Dial, answer: Answer, own: NodeId, failures: u32) -> DialOutcome {
     match answer {
-        Answer::Member(node) if node == own => Verdict::Ourselves,
-        Answer::Double => Verdict::Double,
+        Answer::Member(node) if node == own => DialOutcome::Ourselves,
+        Answer::Double => DialOutcome::Double,
         Answer::Member(node) if dial.expect.is_some_and(|expected| expected != node) => {
-            Verdict::WrongIdentity
+            DialOutcome::WrongIdentity
         }
-        Answer::Member(_) => Verdict::Reached,
-        Answer::NoMember => Verdict::NoMember,
-        Answer::Stranger => Verdict::WrongIdentity,
-        Answer::Nobody => Verdict::Failed(failures),
+        Answer::Member(_) => DialOutcome::Reached,
+        Answer::NoMember => DialOutcome::NoMember,
+        Answer::Stranger => DialOutcome::WrongIdentity,
+        Answer::Nobody => DialOutcome::Failed(failures),
     }
 }
 

@@ -8,13 +8,13 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use lineside_disk as disk;
-use lineside_wire::{ClusterId, MemberState, NodeId};
-use rand::{SeedableRng, rngs::StdRng};
+use lineside_wire::{ClusterId, MemberState, NodeId, wall_clock};
+use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
@@ -140,7 +140,7 @@ impl Discovery {
         config.pace.check()?;
         disk::make_private_subdirectory(&config.state_dir)
             .map_err(|source| DiscoveryError::Directory { path: config.state_dir.clone(), source })?;
-        let epoch = EpochFile::count_start(&config.state_dir, SystemTime::now())?;
+        let epoch = EpochFile::count_start(&config.state_dir, wall_clock())?;
         let remembered = Remembered::open(&config.state_dir);
         Ok(Opened { config, epoch, remembered })
     }

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
 pub(crate) use crate::simulation::{CLUSTER, Machine, node, state_of};
-use crate::{Pace, simulation::Weather};
+use crate::{Pace, simulation::LinkFaults};
 
 /// A model that serves.
 pub(crate) fn model(name: &str) -> ModelInfo {
@@ -15,7 +15,7 @@ pub(crate) fn model(name: &str) -> ModelInfo {
 }
 
 /// The floor of the stories.
-pub(crate) type Floor = crate::simulation::Floor<Steady>;
+pub(crate) type TestCluster = crate::simulation::TestCluster<Steady>;
 
 /// The weather of the stories: 1 to 2 ms, an even loss, and one cable that may be broken.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Steady {
     }
 }
 
-impl Weather for Steady {
+impl LinkFaults for Steady {
     fn fly(&mut self, from: u8, to: u8) -> Vec<Duration> {
         self.sent += 1;
         let time = Duration::from_micros(self.rng.random_range(1000..2000));
@@ -54,28 +54,28 @@ impl Machine {
     }
 }
 
-impl Floor {
+impl TestCluster {
     pub(crate) fn new(seed: u64, loss: f64) -> Self {
-        Self::with_weather(seed, Pace::LAN, Steady::new(seed, loss), Instant::now())
+        Self::with_link_faults(seed, Pace::LAN, Steady::new(seed, loss), Instant::now())
     }
 
     /// Machines 1 to `count`; all but the first greet the first one.
     pub(crate) fn with_machines(count: u8, seed: u64, loss: f64) -> Self {
-        let mut floor = Self::new(seed, loss);
+        let mut cluster = Self::new(seed, loss);
         for n in 1..=count {
-            floor.start(n, 1);
+            cluster.start(n, 1);
             if n != 1 {
-                floor.greet(n, 1);
+                cluster.greet(n, 1);
             }
         }
-        floor
+        cluster
     }
 
     /// Machines that know each other already.
     pub(crate) fn formed(count: u8, seed: u64, loss: f64) -> Self {
-        let mut floor = Self::with_machines(count, seed, loss);
-        floor.until(30, "the cluster forms", |floor| floor.all_see(count));
-        floor
+        let mut cluster = Self::with_machines(count, seed, loss);
+        cluster.until(30, "the cluster forms", |cluster| cluster.all_see(count));
+        cluster
     }
 
     pub(crate) fn start(&mut self, n: u8, epoch: u64) {
@@ -94,7 +94,7 @@ impl Floor {
     }
 
     pub(crate) fn cut_off(&mut self, far: impl IntoIterator<Item = u8>) {
-        self.weather.far = far.into_iter().collect();
+        self.link_faults.far = far.into_iter().collect();
     }
 
     /// Whether every running machine sees `count` usable members.

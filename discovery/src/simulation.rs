@@ -1,9 +1,9 @@
 //! Whole clusters in virtual time, for tests: every packet is a value, every loss is drawn from a seed.
 //!
-//! A [`Floor`] has machines that gossip and dial as the driver has them do, with the cores that run in production. What
-//! the network does to a packet is its [`Weather`]. Nothing here is part of this crate's promise to others.
+//! A [`TestCluster`] has machines that gossip and dial as the driver has them do, with the cores that run in production. What
+//! the network does to a packet is its [`LinkFaults`]. Nothing here is part of this crate's promise to others.
 
-mod floor;
+mod test_cluster;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,8 +16,7 @@ use crate::{
     gossip::{Gossip, Input},
     view::ClusterView,
 };
-
-pub use floor::Floor;
+pub use test_cluster::TestCluster;
 
 /// The cluster of all machines.
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
@@ -42,7 +41,7 @@ pub fn state_of(n: u8, epoch: u64) -> MemberState {
 }
 
 /// What the network does to packets.
-pub trait Weather {
+pub trait LinkFaults {
     /// How long each copy of a packet is on its way; none: it is lost.
     fn fly(&mut self, from: u8, to: u8) -> Vec<Duration>;
 

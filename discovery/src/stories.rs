@@ -15,7 +15,7 @@ use crate::{
     codec::{Codec, Packet},
     gossip::Input,
     identity::{ClusterTag, Identity},
-    sim::{CLUSTER, Floor, Machine, model, node, state_of},
+    sim::{CLUSTER, Machine, TestCluster, model, node, state_of},
     summary::MemberSummary,
 };
 
@@ -39,8 +39,8 @@ fn packet(
 #[test]
 fn a_cluster_forms_around_one_member() {
     for (count, seed) in SEEDS.flat_map(|seed| [(3, seed), (10, seed)]) {
-        let mut floor = Floor::with_machines(count, seed, 0.0);
-        let took = floor.until(3, "everybody sees everybody", |floor| floor.all_see(count));
+        let mut cluster = TestCluster::with_machines(count, seed, 0.0);
+        let took = cluster.until(3, "everybody sees everybody", |cluster| cluster.all_see(count));
         assert!(took < Duration::from_secs(3), "seed {seed}: {count} machines took {took:?}");
     }
 }
@@ -48,7 +48,8 @@ fn a_cluster_forms_around_one_member() {
 #[test]
 fn a_cluster_forms_while_packets_get_lost() {
     for (count, seed) in SEEDS.flat_map(|seed| [(3, seed), (10, seed)]) {
-        Floor::with_machines(count, seed, 0.3).until(60, "everybody sees everybody", |f| f.all_see(count));
+        TestCluster::with_machines(count, seed, 0.3)
+            .until(60, "everybody sees everybody", |f| f.all_see(count));
     }
 }
 
@@ -63,17 +64,19 @@ fn a_killed_member_is_down_for_all_in_time() {
         (Pace::FAST, 0.0, 10, 6),
     ] {
         for seed in SEEDS {
-            let mut floor = Floor::new(seed, loss);
-            floor.pace = pace;
+            let mut cluster = TestCluster::new(seed, loss);
+            cluster.pace = pace;
             for n in 1..=count {
-                floor.start(n, 1);
-                floor.greet(n, 1);
+                cluster.start(n, 1);
+                cluster.greet(n, 1);
             }
-            floor.until(30, "the cluster forms", |floor| floor.all_see(count));
-            floor.pass(Duration::from_millis(seed * 130));
-            floor.kill(2);
-            let took = floor.until(20, "all see the dead one down", |floor| {
-                floor.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.standing == Standing::Down))
+            cluster.until(30, "the cluster forms", |cluster| cluster.all_see(count));
+            cluster.pass(Duration::from_millis(seed * 130));
+            cluster.kill(2);
+            let took = cluster.until(20, "all see the dead one down", |cluster| {
+                cluster
+                    .running()
+                    .all(|m| m.view.member(node(2)).is_some_and(|m| m.standing == Standing::Down))
             });
             assert!(
                 took < Duration::from_secs(seconds),
@@ -86,21 +89,24 @@ fn a_killed_member_is_down_for_all_in_time() {
 #[test]
 fn nobody_is_declared_down_while_all_live() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(10, seed, 0.05);
-        floor.pass(Duration::from_secs(60));
-        assert!(floor.running().all(|machine| machine.renewals == 0), "seed {seed}: somebody had to rejoin");
+        let mut cluster = TestCluster::formed(10, seed, 0.05);
+        cluster.pass(Duration::from_secs(60));
+        assert!(
+            cluster.running().all(|machine| machine.renewals == 0),
+            "seed {seed}: somebody had to rejoin"
+        );
     }
 }
 
 #[test]
 fn an_idle_member_sends_no_more_in_a_large_cluster_than_in_a_small_one() {
     let packets = |count: u8| {
-        let mut floor = Floor::with_machines(count, 1, 0.0);
-        floor.pass(Duration::from_secs(30));
-        assert!(floor.all_see(count), "{count} machines");
-        let before = floor.weather.sent;
-        floor.pass(Duration::from_secs(10));
-        (floor.weather.sent - before) / 10 / u64::from(count)
+        let mut cluster = TestCluster::with_machines(count, 1, 0.0);
+        cluster.pass(Duration::from_secs(30));
+        assert!(cluster.all_see(count), "{count} machines");
+        let before = cluster.link_faults.sent;
+        cluster.pass(Duration::from_secs(10));
+        (cluster.link_faults.sent - before) / 10 / u64::from(count)
     };
     // Among 255 machines it is the same, and takes minutes to simulate.
     for count in [4, 40] {
@@ -113,46 +119,46 @@ fn an_idle_member_sends_no_more_in_a_large_cluster_than_in_a_small_one() {
 #[test]
 fn a_restarted_member_keeps_one_row() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(3, seed, 0.0);
-        floor.kill(2);
-        floor.pass(Duration::from_millis(200));
-        floor.start(2, 2);
-        floor.greet(2, 1);
-        let took = floor.until(3, "the new epoch is seen by all", |floor| {
-            floor.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.epoch == 2 && m.is_usable()))
+        let mut cluster = TestCluster::formed(3, seed, 0.0);
+        cluster.kill(2);
+        cluster.pass(Duration::from_millis(200));
+        cluster.start(2, 2);
+        cluster.greet(2, 1);
+        let took = cluster.until(3, "the new epoch is seen by all", |cluster| {
+            cluster.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.epoch == 2 && m.is_usable()))
         });
         assert!(took < Duration::from_secs(3));
-        assert!(floor.running().all(|machine| machine.view.members.len() == 3));
+        assert!(cluster.running().all(|machine| machine.view.members.len() == 3));
     }
 }
 
 #[test]
 fn a_member_that_was_down_for_long_comes_back() {
-    let mut floor = Floor::formed(3, 1, 0.0);
-    floor.kill(2);
-    floor.pass(Duration::from_secs(60));
-    assert_eq!(floor.standing(2, 1), Some(Standing::Down));
-    floor.start(2, 2);
-    floor.greet(2, 3);
-    floor.until(3, "it is back", |floor| floor.all_see(3));
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
+    cluster.kill(2);
+    cluster.pass(Duration::from_secs(60));
+    assert_eq!(cluster.standing(2, 1), Some(Standing::Down));
+    cluster.start(2, 2);
+    cluster.greet(2, 3);
+    cluster.until(3, "it is back", |cluster| cluster.all_see(3));
 }
 
 #[test]
 fn a_member_with_a_forgotten_epoch_gets_past_its_earlier_epochs() {
     for seed in SEEDS {
-        let mut floor = Floor::new(seed, 0.0);
+        let mut cluster = TestCluster::new(seed, 0.0);
         for n in 1..=3 {
-            floor.start(n, 5 * 1024);
-            floor.greet(n, 1);
+            cluster.start(n, 5 * 1024);
+            cluster.greet(n, 1);
         }
-        floor.until(10, "the cluster forms", |floor| floor.all_see(3));
-        floor.kill(2);
-        floor.pass(Duration::from_secs(20));
-        floor.start(2, 1);
-        floor.greet(2, 1);
-        floor.until(60, "it is back", |floor| floor.all_see(3));
-        assert!(floor.machine(2).own.epoch > 5 * 1024);
-        assert!(floor.machine(2).renewals < 20, "it took {} renewals", floor.machine(2).renewals);
+        cluster.until(10, "the cluster forms", |cluster| cluster.all_see(3));
+        cluster.kill(2);
+        cluster.pass(Duration::from_secs(20));
+        cluster.start(2, 1);
+        cluster.greet(2, 1);
+        cluster.until(60, "it is back", |cluster| cluster.all_see(3));
+        assert!(cluster.machine(2).own.epoch > 5 * 1024);
+        assert!(cluster.machine(2).renewals < 20, "it took {} renewals", cluster.machine(2).renewals);
     }
 }
 
@@ -164,31 +170,31 @@ fn a_member_that_lost_its_state_and_its_address_gets_past_its_earlier_epochs() {
     for (seed, epoch, dead_for) in
         SEEDS.flat_map(|seed| [(seed, 1, 0), (seed, 1, 60), (seed, 7, 0), (seed, 5 * 1024, 20)])
     {
-        let mut floor = Floor::new(seed, 0.05);
+        let mut cluster = TestCluster::new(seed, 0.05);
         for n in 1..=4 {
-            floor.start(n, epoch);
-            floor.greet(n, 1);
+            cluster.start(n, epoch);
+            cluster.greet(n, 1);
         }
-        floor.until(10, "the cluster forms", |floor| floor.all_see(4));
-        floor.kill(2);
-        floor.pass(Duration::from_secs(dead_for));
-        floor.start_at(2, 1, moved);
-        floor.greet(2, 3);
-        floor.until(15, "it is back, at its new address", |floor| {
+        cluster.until(10, "the cluster forms", |cluster| cluster.all_see(4));
+        cluster.kill(2);
+        cluster.pass(Duration::from_secs(dead_for));
+        cluster.start_at(2, 1, moved);
+        cluster.greet(2, 3);
+        cluster.until(15, "it is back, at its new address", |cluster| {
             let there = |m: &Machine| m.view.member(node(2)).is_some_and(|row| row.address == moved);
-            floor.all_see(4) && floor.running().all(there)
+            cluster.all_see(4) && cluster.running().all(there)
         });
-        let renewals = floor.machine(2).renewals;
+        let renewals = cluster.machine(2).renewals;
         assert!(renewals <= 4, "seed {seed}, epoch {epoch}: it took {renewals} renewals");
-        floor.pass(Duration::from_secs(30));
-        let others = floor.running().filter(|machine| machine.own.node != node(2));
+        cluster.pass(Duration::from_secs(30));
+        let others = cluster.running().filter(|machine| machine.own.node != node(2));
         assert!(
             others.map(|machine| machine.renewals).sum::<u32>() == 0,
             "seed {seed}, epoch {epoch}: others paid"
         );
-        assert!(floor.all_see(4), "seed {seed}, epoch {epoch}: it did not stay");
+        assert!(cluster.all_see(4), "seed {seed}, epoch {epoch}: it did not stay");
         assert!(
-            floor.running().all(|m| m.doubles.is_empty()),
+            cluster.running().all(|m| m.doubles.is_empty()),
             "seed {seed}, epoch {epoch}: taken for a double"
         );
     }
@@ -197,60 +203,60 @@ fn a_member_that_lost_its_state_and_its_address_gets_past_its_earlier_epochs() {
 #[test]
 fn a_parted_cluster_heals() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(6, seed, 0.0);
-        floor.cut_off([4, 5, 6]);
-        floor.until(20, "both halves count the other out", |floor| floor.all_see(3));
-        floor.pass(Duration::from_secs(40));
-        floor.cut_off([]);
-        floor.until(15, "the halves are one again", |floor| floor.all_see(6));
+        let mut cluster = TestCluster::formed(6, seed, 0.0);
+        cluster.cut_off([4, 5, 6]);
+        cluster.until(20, "both halves count the other out", |cluster| cluster.all_see(3));
+        cluster.pass(Duration::from_secs(40));
+        cluster.cut_off([]);
+        cluster.until(15, "the halves are one again", |cluster| cluster.all_see(6));
     }
 }
 
 #[test]
 fn a_member_that_lost_everybody_is_taken_back_by_one_greeting() {
-    let mut floor = Floor::formed(3, 3, 0.0);
-    floor.cut_off([3]);
-    floor.until(20, "the lonely one is alone", |floor| floor.machines[&3].gossip.is_alone());
-    floor.cut_off([]);
-    floor.greet(3, 1);
-    floor.until(5, "it is back", |floor| floor.all_see(3));
+    let mut cluster = TestCluster::formed(3, 3, 0.0);
+    cluster.cut_off([3]);
+    cluster.until(20, "the lonely one is alone", |cluster| cluster.machines[&3].gossip.is_alone());
+    cluster.cut_off([]);
+    cluster.greet(3, 1);
+    cluster.until(5, "it is back", |cluster| cluster.all_see(3));
 }
 
 #[test]
 fn a_packet_in_another_members_name_changes_nothing() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let down = Member::new(identity(2, 1), 9, State::Down);
     let forged = packet(&identity(3, 1), &identity(1, 1), Message::Gossip, vec![down]);
-    let before = floor.machine(1).gossip.counters().src_mismatch;
+    let before = cluster.machine(1).gossip.counters().src_mismatch;
     // The connection is the one with machine 2; the packet says that it comes from machine 3.
-    floor.tell(1, Input::Packet { from: node(2), bytes: forged });
-    assert_eq!(floor.machine(1).gossip.counters().src_mismatch, before + 1);
-    assert_eq!(floor.standing(2, 1), Some(Standing::Alive));
+    cluster.tell(1, Input::Packet { from: node(2), bytes: forged });
+    assert_eq!(cluster.machine(1).gossip.counters().src_mismatch, before + 1);
+    assert_eq!(cluster.standing(2, 1), Some(Standing::Alive));
 }
 
 #[test]
 fn a_packet_in_our_own_name_changes_nothing() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let forged = packet(&identity(1, 7), &identity(1, 1), Message::Gossip, vec![]);
-    floor.tell(1, Input::Packet { from: node(1), bytes: forged });
-    assert_eq!(floor.machine(1).gossip.counters().src_mismatch, 1);
+    cluster.tell(1, Input::Packet { from: node(1), bytes: forged });
+    assert_eq!(cluster.machine(1).gossip.counters().src_mismatch, 1);
 }
 
 #[test]
 fn a_packet_of_another_cluster_changes_nothing() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let tag = ClusterTag(7);
     let foreign = |n| Identity::new(tag, node(n), state_of(n, 1).address, 1);
     let header = Header { src: foreign(9), src_incarnation: 0, dst: foreign(1), message: Message::Announce };
     let bytes = Packet { header, members: vec![], tail: &[] }.write(Codec::new(tag)).unwrap();
-    floor.tell(1, Input::Packet { from: node(9), bytes: bytes.into() });
-    assert_eq!(floor.machine(1).gossip.counters().foreign_cluster, 1);
-    assert_eq!(floor.standing(9, 1), None);
+    cluster.tell(1, Input::Packet { from: node(9), bytes: bytes.into() });
+    assert_eq!(cluster.machine(1).gossip.counters().foreign_cluster, 1);
+    assert_eq!(cluster.standing(9, 1), None);
 }
 
 #[test]
 fn invented_members_cannot_make_the_list_longer_than_its_limit() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let tag = ClusterTag::of(CLUSTER);
     for batch in 0..100_u16 {
         let invent = |n: u16| {
@@ -259,10 +265,10 @@ fn invented_members_cannot_make_the_list_longer_than_its_limit() {
             Member::alive(Identity::new(tag, NodeId::from_bytes(id), address, 1))
         };
         let bytes = packet(&identity(3, 1), &identity(1, 1), Message::Gossip, (0..10).map(invent).collect());
-        floor.tell(1, Input::Packet { from: node(3), bytes });
+        cluster.tell(1, Input::Packet { from: node(3), bytes });
     }
-    floor.pass(Duration::from_secs(1));
-    let machine = floor.machine(1);
+    cluster.pass(Duration::from_secs(1));
+    let machine = cluster.machine(1);
     assert!(machine.gossip.counters().over_limit > 0);
     assert_eq!(machine.view.members.len(), MEMBERS_MAX);
     // None of them gets any work, because none can prove who it is.
@@ -272,34 +278,34 @@ fn invented_members_cannot_make_the_list_longer_than_its_limit() {
 #[test]
 fn load_reaches_everybody_and_late_joiners_too() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(5, seed, 0.0);
+        let mut cluster = TestCluster::formed(5, seed, 0.0);
         let busy = LoadReport { running: 4, queued: 7, slots: 4, limit: 0, call_us: 0 };
-        floor.change(2, |own| own.load = busy);
-        let knows = |floor: &Floor| {
-            floor.running().all(|m| m.view.member(node(2)).is_some_and(|member| member.load == busy))
+        cluster.change(2, |own| own.load = busy);
+        let knows = |cluster: &TestCluster| {
+            cluster.running().all(|m| m.view.member(node(2)).is_some_and(|member| member.load == busy))
         };
-        floor.until(3, "all know the load", knows);
+        cluster.until(3, "all know the load", knows);
 
-        floor.start(6, 1);
-        floor.greet(6, 3);
-        floor.until(4, "the late one knows it too", |floor| floor.all_see(6) && knows(floor));
+        cluster.start(6, 1);
+        cluster.greet(6, 3);
+        cluster.until(4, "the late one knows it too", |cluster| cluster.all_see(6) && knows(cluster));
     }
 }
 
 #[test]
 fn new_models_are_asked_for_and_draining_is_seen() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(4, seed, 0.05);
-        floor.change(2, |own| own.models = vec![model("add")]);
-        floor.until(5, "all know the model", |floor| {
-            floor.running().all(|m| {
+        let mut cluster = TestCluster::formed(4, seed, 0.05);
+        cluster.change(2, |own| own.models = vec![model("add")]);
+        cluster.until(5, "all know the model", |cluster| {
+            cluster.running().all(|m| {
                 let state = m.view.member(node(2)).and_then(|member| member.state.as_ref());
                 state.is_some_and(|state| state.models.len() == 1)
             })
         });
-        floor.change(2, |own| own.draining = true);
-        floor.until(3, "nobody sends work there", |floor| {
-            floor.running().all(|m| m.view.member(node(2)).is_some_and(|member| !member.is_usable()))
+        cluster.change(2, |own| own.draining = true);
+        cluster.until(3, "nobody sends work there", |cluster| {
+            cluster.running().all(|m| m.view.member(node(2)).is_some_and(|member| !member.is_usable()))
         });
     }
 }
@@ -307,29 +313,29 @@ fn new_models_are_asked_for_and_draining_is_seen() {
 #[test]
 fn a_new_trust_list_is_heard_of_within_a_second_and_by_late_joiners_too() {
     for (seed, loss) in SEEDS.flat_map(|seed| [(seed, 0.0), (seed, 0.05)]) {
-        let mut floor = Floor::formed(10, seed, loss);
-        floor.pass(Duration::from_secs(5));
+        let mut cluster = TestCluster::formed(10, seed, loss);
+        cluster.pass(Duration::from_secs(5));
         let stamp = TrustStamp { number: 2, hash: 7 };
-        floor.change(2, |own| own.trust = stamp);
-        let knows = |floor: &Floor| {
-            floor.running().all(|m| m.view.member(node(2)).is_some_and(|member| member.trust == stamp))
+        cluster.change(2, |own| own.trust = stamp);
+        let knows = |cluster: &TestCluster| {
+            cluster.running().all(|m| m.view.member(node(2)).is_some_and(|member| member.trust == stamp))
         };
-        let took = floor.until(5, "all know of the list", knows);
+        let took = cluster.until(5, "all know of the list", knows);
         assert!(took <= Duration::from_secs(1), "seed {seed}, loss {loss}: it took {took:?}");
 
-        floor.start(11, 1);
-        floor.greet(11, 3);
-        floor.until(10, "the late one knows it too", |floor| floor.all_see(11) && knows(floor));
+        cluster.start(11, 1);
+        cluster.greet(11, 3);
+        cluster.until(10, "the late one knows it too", |cluster| cluster.all_see(11) && knows(cluster));
     }
 }
 
 #[test]
 fn a_renewed_certificate_is_asked_for() {
     for seed in SEEDS {
-        let mut floor = Floor::formed(4, seed, 0.05);
-        floor.change(2, |own| (own.certificate_expires, own.certificate_generation) = (99, 2));
-        floor.until(5, "all know the certificate", |floor| {
-            floor.running().all(|m| {
+        let mut cluster = TestCluster::formed(4, seed, 0.05);
+        cluster.change(2, |own| (own.certificate_expires, own.certificate_generation) = (99, 2));
+        cluster.until(5, "all know the certificate", |cluster| {
+            cluster.running().all(|m| {
                 let state = m.view.member(node(2)).and_then(|member| member.state.as_ref());
                 state.is_some_and(|s| (s.certificate_expires, s.certificate_generation) == (99, 2))
             })
@@ -339,7 +345,7 @@ fn a_renewed_certificate_is_asked_for() {
 
 #[test]
 fn a_forged_summary_lives_until_its_owners_next_word() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let forged = |sequence| MemberSummary {
         node: node(2),
         epoch: 1,
@@ -366,42 +372,42 @@ fn a_forged_summary_lives_until_its_owners_next_word() {
         let bytes = Packet { header, members: vec![], tail: &tail }.write(codec).unwrap();
         Input::Packet { from: node(3), bytes: bytes.into() }
     };
-    floor.tell(1, packet(1 << 31));
-    assert!(!floor.machine(1).view.member(node(2)).unwrap().is_usable());
-    floor.until(5, "all believe the owner again", |floor| floor.all_see(3));
-    floor.pass(Duration::from_secs(5));
-    assert!(floor.all_see(3));
+    cluster.tell(1, packet(1 << 31));
+    assert!(!cluster.machine(1).view.member(node(2)).unwrap().is_usable());
+    cluster.until(5, "all believe the owner again", |cluster| cluster.all_see(3));
+    cluster.pass(Duration::from_secs(5));
+    assert!(cluster.all_see(3));
     // A number that leaves the owner none above it is not even believed until then.
-    floor.tell(1, packet(u64::MAX));
-    assert!(floor.all_see(3));
+    cluster.tell(1, packet(u64::MAX));
+    assert!(cluster.all_see(3));
 }
 
 #[test]
 fn a_member_that_says_goodbye_has_left() {
     for (count, seed) in SEEDS.flat_map(|seed| [(3, seed), (10, seed)]) {
-        let mut floor = Floor::formed(count, seed, 0.0);
-        floor.tell(2, Input::Leave);
-        let took = floor.until(2, "the goodbye is said", |floor| floor.machines[&2].left);
+        let mut cluster = TestCluster::formed(count, seed, 0.0);
+        cluster.tell(2, Input::Leave);
+        let took = cluster.until(2, "the goodbye is said", |cluster| cluster.machines[&2].left);
         assert!(took < Duration::from_secs(1));
-        floor.kill(2);
-        floor.until(3, "all know that it left", |floor| {
-            floor.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.standing == Standing::Left))
+        cluster.kill(2);
+        cluster.until(3, "all know that it left", |cluster| {
+            cluster.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.standing == Standing::Left))
         });
-        floor.start(2, 2);
-        floor.greet(2, 1);
-        floor.until(5, "it is back", |floor| floor.all_see(count));
+        cluster.start(2, 2);
+        cluster.greet(2, 1);
+        cluster.until(5, "it is back", |cluster| cluster.all_see(count));
     }
 }
 
 #[test]
 fn a_member_that_leaves_while_it_waits_for_an_answer_leaves_in_time() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     // Machine 9 greets and is never heard of again: announcements to it are due all the while.
-    floor.tell(2, Input::Met(Box::new(state_of(9, 1))));
-    floor.tell(2, Input::Leave);
-    floor.until(2, "the goodbye is said", |floor| {
-        let now = floor.now;
-        let machine = &floor.machines[&2];
+    cluster.tell(2, Input::Met(Box::new(state_of(9, 1))));
+    cluster.tell(2, Input::Leave);
+    cluster.until(2, "the goodbye is said", |cluster| {
+        let now = cluster.now;
+        let machine = &cluster.machines[&2];
         assert!(
             machine.left || machine.gossip.next_wake(now).is_none_or(|wake| now < wake),
             "it turns without rest"
@@ -412,49 +418,49 @@ fn a_member_that_leaves_while_it_waits_for_an_answer_leaves_in_time() {
 
 #[test]
 fn a_change_after_the_goodbye_does_not_take_it_back() {
-    let mut floor = Floor::formed(3, 1, 0.0);
-    floor.tell(2, Input::Leave);
-    floor.change(2, |own| own.load.running = 3);
-    floor.pass(Duration::from_millis(50));
-    assert!(floor.machine(1).view.member(node(2)).is_some_and(|member| member.draining));
-    floor.until(2, "the goodbye is said", |floor| floor.machines[&2].left);
-    assert_eq!(floor.standing(2, 2), Some(Standing::Left));
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
+    cluster.tell(2, Input::Leave);
+    cluster.change(2, |own| own.load.running = 3);
+    cluster.pass(Duration::from_millis(50));
+    assert!(cluster.machine(1).view.member(node(2)).is_some_and(|member| member.draining));
+    cluster.until(2, "the goodbye is said", |cluster| cluster.machines[&2].left);
+    assert_eq!(cluster.standing(2, 2), Some(Standing::Left));
 }
 
 #[test]
 fn a_peer_that_gives_an_address_nobody_can_dial_is_not_taken_in() {
-    let mut floor = Floor::formed(2, 1, 0.0);
+    let mut cluster = TestCluster::formed(2, 1, 0.0);
     let mut state = state_of(9, 1);
     state.address = "0.0.0.0:7443".parse().unwrap();
-    floor.tell(1, Input::Met(Box::new(state)));
-    assert_eq!(floor.machine(1).gossip.counters().malformed, 1);
+    cluster.tell(1, Input::Met(Box::new(state)));
+    assert_eq!(cluster.machine(1).gossip.counters().malformed, 1);
 }
 
 #[test]
 fn a_member_that_moved_is_the_same_member() {
-    let mut floor = Floor::formed(3, 5, 0.0);
+    let mut cluster = TestCluster::formed(3, 5, 0.0);
     let moved = "10.0.0.77:7443".parse().unwrap();
-    floor.change(2, |own| own.address = moved);
-    floor.until(5, "all know the new address", |floor| {
-        floor.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.address == moved && m.is_usable()))
+    cluster.change(2, |own| own.address = moved);
+    cluster.until(5, "all know the new address", |cluster| {
+        cluster.running().all(|m| m.view.member(node(2)).is_some_and(|m| m.address == moved && m.is_usable()))
     });
-    assert!(floor.running().all(|machine| machine.view.members.len() == 3));
+    assert!(cluster.running().all(|machine| machine.view.members.len() == 3));
 }
 
 #[test]
 fn two_processes_with_one_node_id_do_not_fight_at_the_speed_of_the_network() {
     // Somebody keeps declaring machine 2 dead, as its double would, or suspects it in a way that nothing refutes.
     for (incarnation, state) in [(0, State::Down), (u16::MAX, State::Suspect)] {
-        let mut floor = Floor::formed(3, 1, 0.0);
-        let begin = floor.elapsed();
-        while floor.elapsed() < begin + Duration::from_secs(10) {
-            let epoch = floor.machine(2).own.epoch;
+        let mut cluster = TestCluster::formed(3, 1, 0.0);
+        let begin = cluster.elapsed();
+        while cluster.elapsed() < begin + Duration::from_secs(10) {
+            let epoch = cluster.machine(2).own.epoch;
             let doubted = Member::new(identity(2, epoch), incarnation, state);
             let bytes = packet(&identity(3, 1), &identity(2, epoch), Message::Gossip, vec![doubted]);
-            floor.tell(2, Input::Packet { from: node(3), bytes });
-            floor.pass(Duration::from_millis(50));
+            cluster.tell(2, Input::Packet { from: node(3), bytes });
+            cluster.pass(Duration::from_millis(50));
         }
-        let machine = floor.machine(2);
+        let machine = cluster.machine(2);
         assert!(machine.contested, "{state:?}");
         assert!(machine.renewals <= 2 * 8, "{state:?}: {} renewals", machine.renewals);
     }
@@ -462,25 +468,25 @@ fn two_processes_with_one_node_id_do_not_fight_at_the_speed_of_the_network() {
 
 #[test]
 fn no_packet_uses_up_the_epochs_of_a_member() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     for last in [u64::MAX, u64::MAX - 1, 1 << 40] {
         let bytes = packet(&identity(3, 1), &identity(2, last), Message::Gossip, vec![]);
-        floor.tell(2, Input::Packet { from: node(3), bytes });
+        cluster.tell(2, Input::Packet { from: node(3), bytes });
     }
-    floor.pass(Duration::from_secs(5));
-    assert_eq!((floor.machine(2).own.epoch, floor.machine(2).gossip.counters().malformed), (1, 3));
-    assert!(floor.all_see(3));
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!((cluster.machine(2).own.epoch, cluster.machine(2).gossip.counters().malformed), (1, 3));
+    assert!(cluster.all_see(3));
 }
 
 #[test]
 fn two_processes_with_one_node_id_are_told_of_by_whoever_hears_both() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     let double = Identity { address: "9.0.0.99:7443".parse().unwrap(), ..identity(2, 1) };
     let bytes = packet(&double, &identity(1, 1), Message::Gossip, vec![]);
     for _ in 0..60 {
-        floor.tell(1, Input::Packet { from: node(2), bytes: bytes.clone() });
-        floor.pass(Duration::from_millis(100));
+        cluster.tell(1, Input::Packet { from: node(2), bytes: bytes.clone() });
+        cluster.pass(Duration::from_millis(100));
     }
-    assert_eq!(floor.machine(1).double_of(2), Some(double.address));
-    assert!(floor.machine(3).doubles.is_empty(), "it has heard one of them only");
+    assert_eq!(cluster.machine(1).double_of(2), Some(double.address));
+    assert!(cluster.machine(3).doubles.is_empty(), "it has heard one of them only");
 }

@@ -10,15 +10,15 @@ use lineside_discovery::{
 use lineside_wire::{LoadReport, MemberState, NodeId};
 use tokio::time::{Instant, timeout};
 
-use crate::floor::{CLUSTER, Floor, PATIENCE, Start, address, content, node, state};
+use crate::test_cluster::{CLUSTER, PATIENCE, Start, TestCluster, address, content, node, state};
 
 const BY_FIRST: Start<'_> = Start { cluster: None, seeds: &[1], mdns: false, copy_of: None };
 
 #[tokio::test]
 async fn a_cluster_forms_by_one_seed_and_remembers_itself() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let begin = Instant::now();
-    let members = [1, 2, 3].map(|n| floor.start(n, BY_FIRST));
+    let members = [1, 2, 3].map(|n| fixture.start(n, BY_FIRST));
     for member in &members {
         member.sees_usable(3).await;
     }
@@ -29,8 +29,8 @@ async fn a_cluster_forms_by_one_seed_and_remembers_itself() {
     for member in members {
         member.kill().await;
     }
-    assert!(content(&floor.state_dir(3).join("members")).contains(&address(1).to_string()));
-    let members = [1, 2, 3].map(|n| floor.start(n, Start::default()));
+    assert!(content(&fixture.state_dir(3).join("members")).contains(&address(1).to_string()));
+    let members = [1, 2, 3].map(|n| fixture.start(n, Start::default()));
     for member in &members {
         member.sees_usable(3).await;
     }
@@ -38,12 +38,12 @@ async fn a_cluster_forms_by_one_seed_and_remembers_itself() {
 
 #[tokio::test]
 async fn a_member_whose_disk_hangs_is_heard_all_the_same_and_leaves_in_time() {
-    let floor = Floor::new();
-    let unfinished = floor.state_dir(2).join(".members.tmp");
-    std::fs::create_dir_all(floor.state_dir(2)).unwrap();
+    let fixture = TestCluster::new();
+    let unfinished = fixture.state_dir(2).join(".members.tmp");
+    std::fs::create_dir_all(fixture.state_dir(2)).unwrap();
     // Whoever opens a pipe to write waits for a reader, and there is none.
     assert!(std::process::Command::new("mkfifo").arg(&unfinished).status().unwrap().success());
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     // Long enough to be declared down in.
     let watched = Instant::now() + Duration::from_secs(6);
@@ -60,19 +60,19 @@ async fn a_member_whose_disk_hangs_is_heard_all_the_same_and_leaves_in_time() {
 
 #[tokio::test]
 async fn a_seed_that_starts_late_is_found() {
-    let floor = Floor::new();
-    let early = floor.start(2, BY_FIRST);
+    let fixture = TestCluster::new();
+    let early = fixture.start(2, BY_FIRST);
     early.counts("the seed was tried in vain", |counters| counters.dials_failed >= 2).await;
-    let late = floor.start(1, Start::default());
+    let late = fixture.start(1, Start::default());
     early.sees_usable(2).await;
     late.sees_usable(2).await;
 }
 
 #[tokio::test]
 async fn a_list_of_seeds_that_all_share_may_name_oneself() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let everybody = Start { seeds: &[1, 2, 3], ..Start::default() };
-    let members = [1, 2, 3].map(|n| floor.start(n, everybody));
+    let members = [1, 2, 3].map(|n| fixture.start(n, everybody));
     for member in &members {
         member.sees_usable(3).await;
     }
@@ -80,8 +80,8 @@ async fn a_list_of_seeds_that_all_share_may_name_oneself() {
 
 #[tokio::test]
 async fn who_says_goodbye_has_left_and_who_does_not_is_down() {
-    let floor = Floor::new();
-    let [first, second, third] = [1, 2, 3].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, second, third] = [1, 2, 3].map(|n| fixture.start(n, BY_FIRST));
     for member in [&first, &second, &third] {
         member.sees_usable(3).await;
     }
@@ -97,12 +97,12 @@ async fn who_says_goodbye_has_left_and_who_does_not_is_down() {
 
 #[tokio::test]
 async fn a_restarted_member_counts_one_more_and_keeps_its_row() {
-    let floor = Floor::new();
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     let before = second.epoch;
     second.kill().await;
-    let second = floor.start(2, BY_FIRST);
+    let second = fixture.start(2, BY_FIRST);
     assert_eq!(second.epoch, before + 1);
     first
         .sees("the next epoch of machine 2", |view| {
@@ -114,16 +114,16 @@ async fn a_restarted_member_counts_one_more_and_keeps_its_row() {
 
 #[tokio::test]
 async fn a_member_whose_count_was_lost_goes_past_its_earlier_epochs() {
-    let floor = Floor::new();
-    floor.write(2, "epoch", "epoch 40\n");
-    let first = floor.start(1, Start::default());
-    let second = floor.start(2, BY_FIRST);
+    let fixture = TestCluster::new();
+    fixture.write(2, "epoch", "epoch 40\n");
+    let first = fixture.start(1, Start::default());
+    let second = fixture.start(2, BY_FIRST);
     assert_eq!(second.epoch, 41);
     first.sees_usable(2).await;
     second.kill().await;
 
-    std::fs::remove_file(floor.state_dir(2).join("epoch")).unwrap();
-    let second = floor.start(2, BY_FIRST);
+    std::fs::remove_file(fixture.state_dir(2).join("epoch")).unwrap();
+    let second = fixture.start(2, BY_FIRST);
     assert_eq!(second.epoch, 1);
     second
         .sees("an epoch past the forgotten one", |view| view.member(node(2)).is_some_and(|m| m.epoch > 41))
@@ -134,7 +134,7 @@ async fn a_member_whose_count_was_lost_goes_past_its_earlier_epochs() {
     let epoch = second.discovery.epoch();
     assert!(41 < epoch);
     second.kill().await;
-    assert!(epoch < floor.start(2, BY_FIRST).epoch);
+    assert!(epoch < fixture.start(2, BY_FIRST).epoch);
 }
 
 /// Far below what is promised: half a minute.
@@ -142,13 +142,13 @@ const DOUBLE_WITHIN: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn two_copies_of_a_disk_that_share_a_seed_are_named_by_all_three() {
-    let floor = Floor::new();
-    let [first, original] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, original] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     original.sees_usable(2).await;
     let begin = Instant::now();
     // The count of its starts was copied too.
-    floor.write(9, "epoch", &content(&floor.state_dir(2).join("epoch")));
-    let copy = floor.start(9, Start { copy_of: Some(2), ..BY_FIRST });
+    fixture.write(9, "epoch", &content(&fixture.state_dir(2).join("epoch")));
+    let copy = fixture.start(9, Start { copy_of: Some(2), ..BY_FIRST });
     original.sees_double(2, Some(9)).await;
     copy.sees_double(2, Some(2)).await;
     first
@@ -163,11 +163,11 @@ async fn two_copies_of_a_disk_that_share_a_seed_are_named_by_all_three() {
 
 #[tokio::test]
 async fn two_copies_of_a_disk_alone_are_named_by_a_seed() {
-    let floor = Floor::new();
-    let original = floor.start(2, Start { seeds: &[9], ..Start::default() });
+    let fixture = TestCluster::new();
+    let original = fixture.start(2, Start { seeds: &[9], ..Start::default() });
     original.counts("the seed was tried in vain", |counters| counters.dials_failed >= 1).await;
     let begin = Instant::now();
-    let copy = floor.start(9, Start { seeds: &[2], copy_of: Some(2), ..Start::default() });
+    let copy = fixture.start(9, Start { seeds: &[2], copy_of: Some(2), ..Start::default() });
     original.sees_double(2, Some(9)).await;
     copy.sees_double(2, Some(2)).await;
     assert!(begin.elapsed() < DOUBLE_WITHIN, "{:?}", begin.elapsed());
@@ -178,24 +178,24 @@ async fn two_copies_of_a_disk_alone_are_named_by_a_seed() {
 
 #[tokio::test]
 async fn a_damaged_list_of_members_stops_nobody() {
-    let floor = Floor::new();
-    floor.write(2, "members", "lineside members 1\nwho knows\n");
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    fixture.write(2, "members", "lineside members 1\nwho knows\n");
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     second.sees_usable(2).await;
     second.kill().await;
-    let list = content(&floor.state_dir(2).join("members"));
+    let list = content(&fixture.state_dir(2).join("members"));
     assert!(list.contains(&node(1).to_string()), "{list}");
 }
 
 #[tokio::test]
 async fn a_member_whose_count_of_starts_is_damaged_is_believed_at_once_in_its_next_epoch() {
-    let floor = Floor::new();
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     second.kill().await;
-    floor.write(2, "epoch", "epoch seven\n");
-    let second = floor.start(2, BY_FIRST);
+    fixture.write(2, "epoch", "epoch seven\n");
+    let second = fixture.start(2, BY_FIRST);
     let epoch = second.discovery.epoch();
     assert!(1_700_000_000 < epoch, "far above whatever it had before");
     second.sees_usable(2).await;
@@ -243,27 +243,27 @@ impl Carrier for BrokenCarrier {
 
 #[test]
 fn an_address_that_nobody_can_dial_is_refused() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let unspecified = MemberState { address: "0.0.0.0:7443".parse().unwrap(), ..state(1, 1) };
-    let opened = Discovery::open(floor.config(1, Start::default())).unwrap();
+    let opened = Discovery::open(fixture.config(1, Start::default())).unwrap();
     let error = opened.start(unspecified, Arc::new(BrokenCarrier { at_once: false })).unwrap_err();
     assert!(matches!(error, DiscoveryError::Address { .. }));
 }
 
 #[tokio::test]
 async fn a_dial_that_panics_is_a_dial_that_failed() {
-    let floor = Floor::new();
-    let opened = Discovery::open(floor.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
+    let fixture = TestCluster::new();
+    let opened = Discovery::open(fixture.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
     let discovery = opened.start(state(1, 1), Arc::new(BrokenCarrier { at_once: false })).unwrap();
-    let member = floor.holding(1, discovery);
+    let member = fixture.holding(1, discovery);
     // It is tried again: the dial that panicked did not keep its place.
     member.counts("two dials failed", |counters| counters.dials_failed >= 2).await;
 }
 
 #[tokio::test]
 async fn a_panic_of_the_thread_ends_the_view() {
-    let floor = Floor::new();
-    let opened = Discovery::open(floor.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
+    let fixture = TestCluster::new();
+    let opened = Discovery::open(fixture.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
     let discovery = opened.start(state(1, 1), Arc::new(BrokenCarrier { at_once: true })).unwrap();
     let mut views = discovery.view();
     let ended = async { while views.changed().await.is_ok() {} };
@@ -273,11 +273,11 @@ async fn a_panic_of_the_thread_ends_the_view() {
 
 #[tokio::test]
 async fn who_lost_everybody_finds_them_again_by_memory() {
-    let floor = Floor::new();
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     second.sees_usable(2).await;
-    let plug_in = floor.network.cut(address(2));
+    let plug_in = fixture.network.cut(address(2));
     first.sees_standing(2, Standing::Down).await;
     second.sees_standing(1, Standing::Down).await;
     plug_in();
@@ -287,8 +287,8 @@ async fn who_lost_everybody_finds_them_again_by_memory() {
 
 #[tokio::test]
 async fn load_and_draining_reach_the_others_and_the_newest_state_wins() {
-    let floor = Floor::new();
-    let [first, second] = [1, 2].map(|n| floor.start(n, BY_FIRST));
+    let fixture = TestCluster::new();
+    let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     for running in 1..=100 {
         let load = LoadReport { running, queued: 0, slots: 4, limit: 0, call_us: 0 };
@@ -301,8 +301,8 @@ async fn load_and_draining_reach_the_others_and_the_newest_state_wins() {
 
 #[tokio::test]
 async fn what_the_thread_has_no_time_for_is_dropped_and_counted() {
-    let floor = Floor::new();
-    let member = floor.start(1, Start::default());
+    let fixture = TestCluster::new();
+    let member = fixture.start(1, Start::default());
     let begin = Instant::now();
     for _ in 0..200_000 {
         member.discovery.packet(node(9), Bytes::from_static(b"nonsense"));
@@ -316,18 +316,18 @@ async fn what_the_thread_has_no_time_for_is_dropped_and_counted() {
         .await;
     assert!(0 < counted.dropped);
     // Afterwards it is as well as before.
-    let second = floor.start(2, BY_FIRST);
+    let second = fixture.start(2, BY_FIRST);
     member.sees_usable(2).await;
     second.sees_usable(2).await;
 }
 
 #[tokio::test]
 async fn who_is_no_member_or_somebody_else_is_counted_and_left_alone() {
-    let floor = Floor::new();
-    floor.listen_without_being_a_member(8);
-    floor.listen_in_place_of(9, 7);
-    floor.write(1, "members", &format!("lineside members 1\n{} {}\n", node(9), address(9)));
-    let member = floor.start(1, Start { seeds: &[8], ..Start::default() });
+    let fixture = TestCluster::new();
+    fixture.listen_without_being_a_member(8);
+    fixture.listen_in_place_of(9, 7);
+    fixture.write(1, "members", &format!("lineside members 1\n{} {}\n", node(9), address(9)));
+    let member = fixture.start(1, Start { seeds: &[8], ..Start::default() });
     let counters = member
         .counts("both were dialled", |counters| {
             (counters.dials_no_member, counters.dials_wrong_identity) == (1, 1)
@@ -340,8 +340,8 @@ async fn who_is_no_member_or_somebody_else_is_counted_and_left_alone() {
 
 #[tokio::test]
 async fn leaving_alone_and_leaving_twice_are_quick() {
-    let floor = Floor::new();
-    let member = floor.start(1, Start::default());
+    let fixture = TestCluster::new();
+    let member = fixture.start(1, Start::default());
     let begin = Instant::now();
     member.discovery.leave().await;
     member.discovery.leave().await;
@@ -355,8 +355,8 @@ async fn leaving_alone_and_leaving_twice_are_quick() {
 
 #[test]
 fn a_pace_that_nobody_can_keep_is_refused_with_the_reason() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let pace = Pace { timeout: Duration::from_millis(300), ..Pace::FAST };
-    let error = Discovery::open(DiscoveryConfig { pace, ..floor.config(1, Start::default()) }).unwrap_err();
+    let error = Discovery::open(DiscoveryConfig { pace, ..fixture.config(1, Start::default()) }).unwrap_err();
     assert!(error.to_string().contains("more than half of the interval"), "{error}");
 }

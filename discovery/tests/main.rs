@@ -3,6 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod cluster;
-mod floor;
 mod mdns;
+mod test_cluster;
 mod watchdog;

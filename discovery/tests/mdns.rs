@@ -6,18 +6,18 @@ use lineside_discovery::{MdnsState, Standing};
 use lineside_wire::ClusterId;
 use tokio::time::Instant;
 
-use crate::floor::{Floor, Start, node};
+use crate::test_cluster::{Start, TestCluster, node};
 
 const BY_MDNS: Start<'_> = Start { cluster: None, seeds: &[], mdns: true, copy_of: None };
 
 #[tokio::test]
 async fn members_find_each_other_by_mdns_and_hear_a_goodbye() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     // Of another cluster on the same LAN.
     let foreign = Start { cluster: Some(ClusterId::from_bytes([0xd2; 16])), ..BY_MDNS };
-    let stranger = floor.start(11, foreign);
+    let stranger = fixture.start(11, foreign);
     let begin = Instant::now();
-    let members = [1, 2, 3].map(|n| floor.start(n, BY_MDNS));
+    let members = [1, 2, 3].map(|n| fixture.start(n, BY_MDNS));
     for member in &members {
         member.sees_usable(3).await;
     }
@@ -40,7 +40,7 @@ async fn members_find_each_other_by_mdns_and_hear_a_goodbye() {
     second.sees_standing(3, Standing::Left).await;
 
     // The next epoch is found again, by the others' hints or by its own.
-    let third = floor.start(3, BY_MDNS);
+    let third = fixture.start(3, BY_MDNS);
     first
         .sees("machine 3 again", |view| view.member(node(3)).is_some_and(|m| m.epoch == 2 && m.is_usable()))
         .await;
@@ -49,20 +49,20 @@ async fn members_find_each_other_by_mdns_and_hear_a_goodbye() {
 
 #[tokio::test]
 async fn a_member_that_is_alone_hears_at_least_itself() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let alone = Start { cluster: Some(ClusterId::from_bytes([0xe3; 16])), ..BY_MDNS };
-    let member = floor.start(21, alone);
+    let member = fixture.start(21, alone);
     member.counts("multicast works", |counters| counters.mdns == MdnsState::Working).await;
 }
 
 #[tokio::test]
 async fn two_copies_of_a_disk_alone_hear_each_others_records() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let alone = Start { cluster: Some(ClusterId::from_bytes([0xf4; 16])), ..BY_MDNS };
-    let original = floor.start(32, alone);
+    let original = fixture.start(32, alone);
     original.counts("multicast works", |counters| counters.mdns == MdnsState::Working).await;
     let begin = Instant::now();
-    let copy = floor.start(39, Start { copy_of: Some(32), ..alone });
+    let copy = fixture.start(39, Start { copy_of: Some(32), ..alone });
     original.sees_double(32, Some(39)).await;
     copy.sees_double(32, Some(32)).await;
     assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
@@ -70,9 +70,9 @@ async fn two_copies_of_a_disk_alone_hear_each_others_records() {
 
 #[tokio::test]
 async fn a_record_of_another_cluster_is_counted_and_nobody_is_dialled() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let of = |id: u8| Start { cluster: Some(ClusterId::from_bytes([id; 16])), ..BY_MDNS };
-    let [ours, theirs] = [floor.start(41, of(0x41)), floor.start(51, of(0x51))];
+    let [ours, theirs] = [fixture.start(41, of(0x41)), fixture.start(51, of(0x51))];
     for member in [&ours, &theirs] {
         let heard = |counters: &lineside_discovery::Counters| counters.mdns_foreign > 0;
         let counters = member.counts("the other cluster's record was heard", heard).await;

@@ -14,7 +14,7 @@ use lineside_discovery::{BoxFuture, Carrier, Discovery, GreetError};
 use lineside_wire::{MemberState, NodeId};
 use tokio::time::{Instant, timeout};
 
-use crate::floor::{Floor, PATIENCE, Start, address, state};
+use crate::test_cluster::{PATIENCE, Start, TestCluster, address, state};
 
 /// A carrier that keeps the gossip thread, as a lock that is never given back would.
 #[derive(Default)]
@@ -54,9 +54,9 @@ impl Carrier for Trap {
 
 #[tokio::test]
 async fn a_thread_that_is_stuck_is_seen() {
-    let floor = Floor::new();
+    let cluster = TestCluster::new();
     let trap = Arc::new(Trap::default());
-    let opened = Discovery::open(floor.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
+    let opened = Discovery::open(cluster.config(1, Start { seeds: &[2], ..Start::default() })).unwrap();
     let carrier: Arc<dyn Carrier> = Arc::clone(&trap) as _;
     let discovery = opened.start(MemberState { address: address(1), ..state(1, 1) }, carrier).unwrap();
     let begin = Instant::now();
@@ -76,8 +76,8 @@ async fn a_thread_that_is_stuck_is_seen() {
 
 #[tokio::test]
 async fn a_thread_that_is_well_is_left_alone_also_after_it_has_left() {
-    let floor = Floor::new();
-    let member = floor.start(1, Start::default());
+    let cluster = TestCluster::new();
+    let member = cluster.start(1, Start::default());
     let stuck = timeout(Duration::from_secs(7), member.discovery.stuck()).await;
     assert!(stuck.is_err(), "it had nothing to do, and turned all the same");
     member.discovery.leave().await;

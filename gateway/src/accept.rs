@@ -4,7 +4,7 @@ mod connection;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use lineside_gateway_core::{errors::Rejection, limit::FORGET_EVERY};
+use lineside_gateway_core::{admission::limit::FORGET_EVERY, errors::Rejection};
 use lineside_gateway_rpc::services::Shard;
 use lineside_wire::{Fault, FaultCode};
 use tokio::{
@@ -68,7 +68,7 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
             () = &mut left => Event::Leave,
         };
         match event {
-            Event::Accepted(Ok((stream, peer)), serves) => match shard.shared.connect(peer.ip()) {
+            Event::Accepted(Ok((stream, peer)), serves) => match shard.shared.capacity.connect(peer.ip()) {
                 Ok(place) => {
                     let shard = Arc::clone(&shard);
                     let closing = closing.clone();

@@ -23,9 +23,9 @@ use std::{
 use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
 use lineside_gateway_core::{
-    body::{BodyError, OutBody},
+    admission::capacity::Connection,
     config::GatewayConfig,
-    shared::Connection,
+    transport::body::{BodyError, OutBody},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},

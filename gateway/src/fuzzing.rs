@@ -17,11 +17,11 @@ use lineside_gateway_api::{
     rerank::RerankRequest,
 };
 use lineside_gateway_core::{
+    admission::egress::mark,
+    endpoints::RerankApi,
     inference::TaskRoute,
-    lenient::repair_surrogates,
-    route::RerankApi,
-    routing::{mark, truncated_format},
-    upstream_report::CheckParams,
+    json::lenient::repair_surrogates,
+    routing::{report::CheckParams, truncated_format},
 };
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},

@@ -21,23 +21,25 @@ mod server;
 mod web_ui;
 
 pub use lineside_gateway_core::{
-    auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, Operator, SESSION_LIFETIME},
-    cluster::{
-        Administration, Change, Cluster, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
-        MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions, Telemetry,
-        TrustReport,
+    admission::{
+        auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, Operator, SESSION_LIFETIME},
+        limit::EXCHANGE_INTERVAL,
     },
-    config::{GatewayConfig, KeysMode, ModelControl, Tls},
+    cluster::{
+        Administration, Change, Check, Cluster, InferenceBackend, Invitation, JobBackend, LogControl,
+        Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions,
+        Telemetry, TrustReport, management,
+    },
+    config::{
+        GatewayConfig, KeysMode, ModelControl, Tls,
+        network::{InvalidNetwork, Network},
+    },
     errors::status,
-    health::Check,
-    limit::EXCHANGE_INTERVAL,
-    management,
-    metrics::RequestCounts,
-    observe,
-    proxies::{InvalidNetwork, Network},
-    shared::Shared,
-    tls::{WebTls, WebTlsError},
-    upstream, upstream_report, worker_pool,
+    gateway::shared::Shared,
+    routing::report as upstream_report,
+    telemetry::{metrics::RequestCounts, observe},
+    transport::tls::{WebTls, WebTlsError},
+    upstream, worker_pool,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
 pub use lineside_gateway_records as records;

@@ -13,7 +13,7 @@ mod pattern;
 
 use http::{HeaderMap, HeaderName, header, request::Parts, uri::Authority};
 use lineside_certs::WebName;
-use lineside_gateway_core::headers::OptionalHeaders as _;
+use lineside_gateway_core::transport::headers::OptionalHeaders as _;
 use lineside_wire::{Fault, FaultCode};
 
 pub use pattern::is_origin_pattern;

@@ -9,25 +9,32 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, heade
 use hyper::body::{Body as _, Incoming};
 use lineside_gateway_api::{fields, infer, ollama, openai, predict, rerank, rest, tokenize};
 use lineside_gateway_core::{
-    auth::{Caller, Cost, Origin, Permission},
-    body::{self, InBody, OutBody},
+    admission::{
+        auth::{Caller, Origin, Permission},
+        egress::mark,
+        limit::{Allowances, Cost},
+    },
     cluster::Change,
-    codec,
+    endpoints::{
+        Endpoint, NO_ROUTE, Operation, RerankApi, Route,
+        health::{self, ProbeQuery},
+    },
     errors::{Rejection, shown_name},
-    explain,
     gateway::Gateway,
-    headers::{self, OptionalHeaders as _},
-    health::{self, ProbeQuery},
     inference::IgnoredFields,
-    limit::Allowances,
-    metrics,
-    recent::Record,
     request_context::{RequestContext, RequestState},
-    request_log::RequestOutcome,
-    response::HttpResponse,
-    route::{Endpoint, NO_ROUTE, Operation, RerankApi, Route},
-    routing::mark,
-    trace::RequestSpan,
+    routing::register_upstreams,
+    telemetry::{
+        metrics,
+        recent::{Record, RequestOutcome},
+        trace::RequestSpan,
+    },
+    transport::{
+        body::{self, InBody, OutBody},
+        compression, explain,
+        headers::{self, OptionalHeaders as _},
+        response::HttpResponse,
+    },
 };
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_jobs as jobs;
@@ -82,7 +89,7 @@ enum Source<'a> {
 impl Drop for Exchange<'_> {
     fn drop(&mut self) {
         if !self.finished {
-            self.shard.shared.metrics.answered(
+            self.shard.shared.metrics.count_http(
                 self.route,
                 metrics::CLIENT_GONE,
                 self.state.arrived.elapsed(),
@@ -199,7 +206,7 @@ impl<'a> Exchange<'a> {
                 self.state.model = OnceLock::from(shown_name(model));
             }
             let mut traceparent = headers::traceparent(&head.headers);
-            self.span = shared.trace_request(&mut traceparent);
+            self.span = shared.tracer.trace_request(&mut traceparent);
             if self.span.is_some() {
                 headers::set_traceparent(&mut head.headers, traceparent);
             }
@@ -213,8 +220,10 @@ impl<'a> Exchange<'a> {
         }
         let (caller, job_timeout) = match self.source {
             Source::Job { caller, timeout } => (caller.clone().with_headers(&head.headers), Some(timeout)),
-            Source::Connection(_) if operation.is_public => (shared.anybody(origin, &head.headers), None),
-            Source::Connection(_) => (shared.caller(origin, &head.headers)?, None),
+            Source::Connection(_) if operation.is_public => {
+                (shared.auth.anybody(origin, &head.headers), None)
+            }
+            Source::Connection(_) => (shared.auth.caller(origin, &head.headers)?, None),
         };
         let caller = match head.uri.query() {
             Some(query) => caller.local_only(mark::in_query(query)),
@@ -225,12 +234,12 @@ impl<'a> Exchange<'a> {
         let is_model_paid = model.is_some();
         shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
         if let Some(permission) = operation.permission.filter(|_| !operation.checks_itself) {
-            shared.may(&caller, permission, route.model())?;
+            shared.auth.may(&caller, permission, route.model())?;
         }
         if let Some(query) = head.uri.query().filter(|_| operation.runs_model()) {
             self.state.ignored = fields::read_query(&mut route, query)?;
         }
-        let accepts = config.compression.then(|| codec::accepted(&head.headers));
+        let accepts = config.compression.then(|| compression::accepted(&head.headers));
         let mut ctx = RequestContext {
             timeout: headers::timeout(&head.headers, config.deadline_max)?,
             gateway: &shard.gateway,
@@ -248,7 +257,7 @@ impl<'a> Exchange<'a> {
             None => handle(shard, ctx, route).await?,
         };
         Ok(match accepts {
-            Some(accepts) => codec::pack(answer, accepts, &shared.bodies),
+            Some(accepts) => compression::pack(answer, accepts, &shared.bodies),
             None => answer,
         })
     }
@@ -275,7 +284,13 @@ impl<'a> Exchange<'a> {
             outcome.as_ref().map_or_else(RequestOutcome::from, |answer| RequestOutcome::well(answer.status));
         let id = self.state.id.to_str().unwrap_or_default().to_owned();
         let model = self.state.model.get().cloned();
-        Record::new(&self.shard.shared, (id, self.route, self.state.arrived), model, flight.as_ref(), &ended)
+        Record::new(
+            self.shard.shared.now_ms(),
+            (id, self.route, self.state.arrived),
+            model,
+            flight.as_ref(),
+            &ended,
+        )
     }
 
     /// Writes the head of the answer, and counts it.
@@ -315,7 +330,7 @@ impl<'a> Exchange<'a> {
         if let Source::Connection(guard) = self.source {
             guard.end(closes);
         }
-        self.shard.shared.metrics.answered(self.route, status.as_u16(), self.state.arrived.elapsed());
+        self.shard.shared.metrics.count_http(self.route, status.as_u16(), self.state.arrived.elapsed());
         response
     }
 
@@ -410,7 +425,10 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             let tries = (shard.cluster.tries(), shard.cluster.panic());
             let own = (shard.cluster.membership(), shard.cluster.trust());
             let mut others = shard.services.jobs().map(|jobs| jobs.metrics()).unwrap_or_default();
-            metrics::register_upstreams(&mut others, crate::upstream_report::UpstreamReport::of(shard));
+            register_upstreams(
+                &mut others,
+                crate::upstream_report::UpstreamReport::of(&shard.shared.routing, &*shard.cluster),
+            );
             if let Some(stations) = shard.services.stations() {
                 stations.register_metrics(&mut others);
             }

@@ -9,7 +9,9 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt, stream::FuturesUnordered};
-use lineside_gateway_core::{cluster::Cluster, config::GatewayConfig, routing, shared::Shared, trace};
+use lineside_gateway_core::{
+    cluster::Cluster, config::GatewayConfig, gateway::shared::Shared, routing, telemetry::trace,
+};
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::Jobs;
 use lineside_gateway_rpc::{
@@ -228,7 +230,7 @@ fn run_shard(
                    () = accept::serve(listeners, Arc::clone(&shard), is_first) => {}
                    () = feed::run(&shard), if is_first => {}
         () = routing::run(&shard.shared.routing), if is_first => {}
-                   () = trace::otlp::run(&shard), if is_first => {}
+                   () = trace::otlp::run(&shard.shared.tracer, &*shard.cluster), if is_first => {}
                }
         Ok(())
     })

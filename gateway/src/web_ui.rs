@@ -6,7 +6,10 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, StatusCode, header, request::Parts};
-use lineside_gateway_core::{codec, errors::Rejection, response::HttpResponse};
+use lineside_gateway_core::{
+    errors::Rejection,
+    transport::{compression, response::HttpResponse},
+};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -147,7 +150,7 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
         (header::VARY, HeaderValue::from_static("accept-encoding")),
     ];
     let is_known = head.headers.get_all(header::IF_NONE_MATCH).iter().any(|known| knows(known, tag));
-    let takes_packed = codec::accepted(&head.headers).takes_gzip();
+    let takes_packed = compression::accepted(&head.headers).takes_gzip();
     let mut answer = match (is_known, takes_packed) {
         (true, _) => HttpResponse::text(StatusCode::NOT_MODIFIED, "", Bytes::new()),
         (false, true) => HttpResponse::text(StatusCode::OK, media, packed.clone()),

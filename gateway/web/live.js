@@ -29,7 +29,8 @@
  * @typedef {{model: string, requests: number, targets: Target[]}} Route
  * @typedef {{cluster: string, answered_by: string, members: Row[]}} Members
  * @typedef {{severity: string, about: string, member?: string, model?: string, message: string}} Diagnostic
- * @typedef {{at: number, membersAt: number, may: string[], members: Members | null, models: Model[],
+ * @typedef {{at: number, membersAt: number, may: string[], tasks: import("./tasks.js").TaskSpec[],
+ *   members: Members | null, models: Model[],
  *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
  *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], caller: Caller | null}} News
  */
@@ -65,7 +66,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], caller: null };
+  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], caller: null };
 }
 
 /** How the connection is. */

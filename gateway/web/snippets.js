@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { changed, key } from "./live.js";
 import { quoted } from "./health.js";
 import { command } from "./widgets.js";
-import { DOCUMENTS, QUERY, TEXT, exampleRow, sectionOf } from "./tasks.js";
+import { DOCUMENTS, QUERY, TEXT, exampleRow, routeOf, specOf } from "./tasks.js";
 import { t } from "./words.js";
 
 const LANGUAGES = ["curl", "Python", "Rust"];
@@ -36,6 +36,14 @@ function choose(name) {
  * @typedef {{path: string, json?: object, file?: string, zeros?: number}} Example
  */
 
+/** Requests that show more than the example in a task's description. */
+const EXAMPLES = new Map(/** @type {[string, (model: import("./live.js").Model) => object][]} */ ([
+  ["classify", () => ({ text: TEXT })],
+  ["table", (model) => ({ rows: [exampleRow(model)] })],
+  ["rerank", ({ name }) => ({ model: name, query: QUERY, documents: DOCUMENTS })],
+  ["embed", ({ name }) => ({ model: name, input: ["The bearing is hot", "A scratch on the plate"] })],
+]));
+
 /** @param {import("./live.js").Model} model @returns {Example} */
 export function requestOf(model) {
   const { name, engine, inputs } = model;
@@ -45,12 +53,9 @@ export function requestOf(model) {
       ? { path: "/v1/chat/completions", json: { model: name, max_tokens: 100, messages: [{ role: "user", content: "Why do bearings wear?" }] } }
       : { path: "/v1/completions", json: { model: name, max_tokens: 100, prompt: "Bearings wear because" } };
   }
-  const section = sectionOf(model);
-  if (section === "predict") return { path: `${path}/predict`, file: "part.jpg" };
-  if (section === "classify") return { path: `${path}/predict`, json: { text: TEXT } };
-  if (section === "table") return { path: `${path}/predict`, json: { rows: [exampleRow(model)] } };
-  if (section === "rerank") return { path: "/v1/rerank", json: { model: name, query: QUERY, documents: DOCUMENTS } };
-  if (section === "embed") return { path: "/v1/embeddings", json: { model: name, input: ["The bearing is hot", "A scratch on the plate"] } };
+  const spec = specOf(model);
+  if (spec?.media === "image") return { path: routeOf(spec, model), file: "part.jpg" };
+  if (spec) return { path: routeOf(spec, model), json: EXAMPLES.get(spec.section)?.(model) ?? JSON.parse(spec.example) };
   const [only, ...others] = inputs;
   if (only && others.length === 0 && !isWritten(only)) return { path: `${path}/infer`, zeros: elements(only) * bytesOf(only.datatype) };
   // Several tensors, of which one is too long: no example of a line or two.

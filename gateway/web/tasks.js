@@ -1,5 +1,8 @@
 /** What a model's task takes, and example inputs for it. */
 
+import { news } from "./live.js";
+
+/** @typedef {{section: string, task: string, media: string, path: string, example: string}} TaskSpec */
 /** @typedef {{section: string, kind: string, settings?: {key: string, value: string}[]}} Task */
 
 export const TEXT = "Maria from Bosch says that the bearing is hot";
@@ -9,12 +12,16 @@ export const DOCUMENTS = ["A scratch on the plate", "The bearing is hot", "The c
 /** @param {import("./live.js").Model} model @returns {Task[]} */
 const tasksOf = (model) => model.engine?.tasks ?? [];
 
-/** The section of model.toml that decides what a request holds; empty for tensors. @param {import("./live.js").Model} model */
-export function sectionOf(model) {
-  // Members of earlier releases list no sections: they predict from images.
-  if (model.tasks?.includes("predict")) return tasksOf(model).find((task) => task.section !== "embed")?.section ?? "predict";
-  return model.tasks?.includes("embed") ? "embed" : "";
+/** The description of the task that decides what a request holds; none for tensors. @param {import("./live.js").Model} model */
+export function specOf(model) {
+  const specs = news.tasks.filter((spec) => model.tasks?.includes(spec.task));
+  const shared = specs.filter((spec) => spec.task === specs[0].task);
+  // Members of earlier releases list no sections: they have the first task.
+  return shared.find((spec) => tasksOf(model).some((task) => task.section === spec.section)) ?? shared.at(0);
 }
+
+/** The default route of a model's task. @param {TaskSpec} spec @param {import("./live.js").Model} model */
+export const routeOf = (spec, model) => spec.path.replace("{model}", encodeURIComponent(model.name));
 
 /** A setting's value in TOML; empty without one. @param {import("./live.js").Model} model @param {string} key */
 const setting = (model, key) => tasksOf(model).flatMap((task) => task.settings ?? []).find((one) => one.key === key)?.value ?? "";

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { prediction, scores } from "./prediction.js";
-import { DOCUMENTS, QUERY, TEXT } from "./tasks.js";
+import { DOCUMENTS, QUERY, TEXT, specOf } from "./tasks.js";
 import { pathOf, post, runButton, submits, textField, tried } from "./trial.js";
 import { t } from "./words.js";
 
@@ -20,6 +20,14 @@ export function classify(model) {
   });
   const { answer } = tried;
   return h("form", { onsubmit }, textField(t.yourText, "text", 3, TEXT), runButton(), answer && prediction(answer, answer.entities && highlighted(answer)));
+}
+
+/** The form of a task that takes any JSON. @param {import("./live.js").Model} model */
+export function json(model) {
+  const onsubmit = submits(async (own, data) => {
+    own.answer = await post(own, pathOf(model, "predict"), String(data.get("json")), { "Content-Type": "application/json" });
+  });
+  return h("form", { onsubmit }, textField("JSON", "json", 3, specOf(model)?.example ?? ""), runButton(), tried.answer && prediction(tried.answer));
 }
 
 /** The text with its entities marked. @param {{text: string, entities: {label: string, start: number, end: number}[]}} answer */

@@ -11,10 +11,11 @@ use std::{
         LazyLock,
         atomic::{AtomicI64, Ordering::Relaxed},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::UNIX_EPOCH,
 };
 
 use lineside_disk::FileWorker;
+use lineside_wire::wall_clock;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
@@ -157,7 +158,7 @@ struct Reading {
 
 impl Reading {
     fn take() -> Self {
-        let system = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let system = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
         let uptime = clock_gettime(UPTIME);
         Self {
             system: i64::try_from(system.as_millis()).unwrap_or(i64::MAX),

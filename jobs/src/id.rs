@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use lineside_wire::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::{UnixMs, sqlite::RANDOM_BITS};
+use crate::UnixMs;
 
 /// Names a job and the member that took it, so that every gateway knows whom to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -60,6 +60,9 @@ impl<'de> Deserialize<'de> for JobId {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
+
+/// Bits of a job's number that are random; the time is in those before them.
+pub(crate) const RANDOM_BITS: u32 = 22;
 
 #[cfg(test)]
 mod tests {

@@ -139,7 +139,7 @@ pub struct NewDocument {
     pub kind: Kind,
     /// Whose it is.
     pub owner: Owner,
-    /// What its keeper says of it.
+    /// What its replicator says of it.
     pub head: String,
     /// Its content.
     pub body: Bytes,
@@ -158,7 +158,7 @@ pub struct Document {
     pub kind: Kind,
     /// Whose it is.
     pub owner: Owner,
-    /// What its keeper says of it.
+    /// What its replicator says of it.
     pub head: String,
     /// When it was handed in.
     pub created_at: UnixMs,

@@ -24,23 +24,24 @@
 )]
 
 mod clock;
-mod engine;
 mod head;
 mod id;
 mod job;
+mod replication;
 mod retry;
 mod runner;
 mod server;
 mod sqlite;
 mod store;
+mod unix_time;
 
 pub use clock::{Clock, now};
-pub use engine::{
-    Elsewhere, EngineSecret, EngineStatus, Keeper, NatsConfig, Password, Replica, ReplicaState,
-    check_replication, check_servers,
-};
 pub use id::{InvalidJobId, JobId};
 pub use job::{Answer, Attempt, Document, Job, Kind, NewDocument, NewJob, Owner, Request, Status, Webhook};
+pub use replication::{
+    Elsewhere, NatsConfig, Password, Replica, ReplicaState, ReplicationSecret, ReplicationStatus, Replicator,
+    check_replication, check_servers,
+};
 pub use retry::{ATTEMPTS_MAX, Outcome};
 pub use runner::{Runner, Work};
 pub use server::{
@@ -49,5 +50,5 @@ pub use server::{
 pub use sqlite::{Limits, SqliteStore, changes_since};
 pub use store::{
     BatchTimes, Claim, Ended, JobStore, Later, Notice, Page, PendingWebhook, Position, StoreError, Ticket,
-    UnixMs,
 };
+pub use unix_time::UnixMs;

@@ -30,7 +30,8 @@ use tokio::sync::broadcast;
 
 use crate::{
     ATTEMPTS_MAX, Answer, BatchTimes, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument,
-    NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
+    NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
+    id::RANDOM_BITS, replication::Copies,
 };
 use payload::{Body, Payloads, Written};
 use table::Table;
@@ -43,9 +44,6 @@ const CHANGES_KEPT: usize = 1024;
 
 /// Jobs that are cancelled in one step, so that others are served between two.
 const STEP: usize = 500;
-
-/// Bits of a job's number that are random; the time is in those before them.
-pub(crate) const RANDOM_BITS: u32 = 22;
 
 /// When a job is tried again whose request could not be read, in milliseconds.
 const UNREADABLE_RETRY_MS: u64 = 5_000;

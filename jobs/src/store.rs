@@ -6,10 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::broadcast;
 
-use crate::{Answer, Document, Job, JobId, Kind, NewDocument, NewJob, Owner, Request, Status};
-
-/// Milliseconds since 1970, by [`now`](crate::now).
-pub type UnixMs = u64;
+use crate::{
+    Answer, Document, Job, JobId, Kind, NewDocument, NewJob, Owner, Request, Status, unix_time::UnixMs,
+};
 
 /// One try of one job. A later try makes it void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

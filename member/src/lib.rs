@@ -12,18 +12,11 @@
 //!     SIGHUP ─► Reloader ─► settings ─► gateway, HttpsCertificateManager, log
 //! ```
 //!
-//! `systemd` ◄─ ready, keep-alives ─ `lifecycle::watchdog`; `member.drain`, `member.cordon` ─► `lifecycle::cordon`.
+//! `systemd` ◄─ ready, keep-alives ─ `lifecycle::watchdog`; `member.drain`, `member.cordon` ─► `cordon`.
 //!
-//! | to find | look in |
-//! |---|---|
-//! | how a member starts, reloads and stops; signals, systemd | `lifecycle` |
-//! | how pushed settings are merged, ordered and relayed | `config::revisions`, `lifecycle::pushed_settings` |
-//! | what it knows of the others, and tells them | `cluster` |
-//! | which RPC method is answered by whom | `rpc` |
-//! | what the gateway needs of this process: nodes, settings, readiness | `gateway` |
-//! | which stations run here, and how a gateway finds the others | `stations` |
-//! | which inspections are recorded here, and how a gateway reads the others' | `records` |
-//! | the certificate authority, trust lists, renewals, HTTPS | `authority` |
+//! This crate starts, reloads and stops a member (`lifecycle`), and watches its health (`health`, `problems`).
+//! `lineside-member-serving` has what serves requests, and `lineside-member-control` the cluster's state, the CA, model
+//! distribution and pushed settings.
 //!
 //! # What a defect ends
 //!
@@ -46,93 +39,45 @@
 //! `lifecycle::background` what runs beside the calls. `lifecycle::stop` ends them in the reverse order: no new work, what
 //! runs is finished, the cluster hears a goodbye, sockets close.
 
-mod authority;
-mod cluster;
+pub(crate) mod health;
+pub(crate) mod problems;
 
-mod engine;
-mod error;
-mod gateway;
 mod lifecycle;
-mod models;
-mod quality;
-mod records;
-mod rpc;
-mod stations;
 
-use std::sync::Arc;
-
-use futures_util::future::BoxFuture;
 use lineside_certs::Token;
-use lineside_gateway::LogControl;
 use lineside_wire::{ClusterId, NodeId};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use self::{
-    config::{Config, ConfigSource},
-    error::OrFail as _,
-    lifecycle::{bootstrap, data_dir, panic_hook, signals, start, stop},
+    config::Config,
+    lifecycle::{bootstrap, panic_hook, signals, start, stop},
 };
 
 pub use lineside_member_config as config;
-
-pub use self::{
+pub use lineside_member_control::{
     cluster::{
         address::{AddressFile, reachable},
         clock_skew::{agreed, is_apart},
     },
+    cordon::DrainSignal,
+    data_dir::{is_in_use, state_directory},
     error::{FailureKind, MemberError, reasons},
-    gateway::operators::join_line,
-    lifecycle::{
-        bootstrap::IdentityOrigin,
-        cordon::DrainSignal,
-        data_dir::{is_in_use, state_directory},
-        node_setup::trial,
-        signals::ReloadSignal,
-        started::Started,
-        stop::Shutdown,
-        systemd_notify::SystemdNotifier,
-    },
     models::{
         Inheritance, Push, PushError, inherited_signature_path, is_by_removal, push_targets, signature_path,
         signed_contents,
     },
+    reload_signal::ReloadSignal,
+    roles::Roles,
 };
+use lineside_member_control::{data_dir, error::OrFail as _};
+pub use lineside_member_serving::gateway::operators::join_line;
 
-/// What a member does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Roles {
-    /// Runs models.
-    pub node: bool,
-    /// Serves HTTP and forwards calls.
-    pub gateway: bool,
-}
-
-/// Greets the person who started a member, once it takes part. What it gives back runs beside the member.
-pub type OnStarted = Arc<dyn Fn(Started) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// How a member runs, beyond its configuration.
-#[derive(Clone, Default)]
-pub struct RunOptions {
-    /// Ends when stdin does: whoever started it has gone.
-    pub exit_with_parent: bool,
-    /// Fails without an identity instead of making a cluster.
-    pub no_init: bool,
-    /// Makes this machine a member, where it is none yet.
-    pub join: Option<Token>,
-    /// Where its settings came from, for reading them again.
-    pub config_source: ConfigSource,
-    /// The order to leave, when it comes by a call.
-    pub drain: DrainSignal,
-    /// The order to read the settings again, when it comes by a call.
-    pub reload: ReloadSignal,
-    /// Who started it and wants to hear of it.
-    pub systemd: Arc<SystemdNotifier>,
-    /// The log of this process, whose level admins and settings change.
-    pub log: Option<Arc<dyn LogControl>>,
-    /// Who greets the person at the terminal.
-    pub on_started: Option<OnStarted>,
-}
+pub use self::lifecycle::{
+    bootstrap::IdentityOrigin, node_setup::trial, started::Started, stop::Shutdown, stop_signals::Stop,
+    systemd_notify::SystemdNotifier,
+};
+pub use lifecycle::options::{OnStarted, RunOptions};
 
 /// What this machine is after [`join`].
 #[derive(Debug, Serialize)]

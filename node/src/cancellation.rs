@@ -31,12 +31,12 @@ use tracing::error;
 
 use crate::{
     batcher::WaitingRequest,
-    model::ThreadGuard,
     queue::{Claim, Lane},
+    request::QueuedRequest,
     scheduler::{Scheduler, SweepResult},
     sequence::Sequences,
     statistics::Counters,
-    worker::QueuedRequest,
+    thread_guard::ThreadGuard,
 };
 
 /// Shortest time between two looks. A peer that takes calls back one by one makes the thread look a thousand times a

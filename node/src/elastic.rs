@@ -14,7 +14,7 @@ mod instances;
 mod run_times;
 mod split;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use lineside_node_repository::Signature;
 use lineside_node_runtime::{
@@ -30,25 +30,10 @@ pub(crate) use self::{
     instances::{Elasticity, Instances, LockedSession},
     run_times::LONG_RUN,
 };
-use crate::cancellation::Slot;
+use crate::{cancellation::Slot, reply::SavedTime};
 
 /// Fewest parts for each core that beat a wide run: with fewer, cores stand idle while the last part runs.
 const PARTS_PER_CORE_MIN: u64 = 2;
-
-/// How much longer a request would have taken on one core.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SavedTime {
-    /// Too little for a model whose time depends on the data.
-    pub(crate) estimate: Duration,
-    pub(crate) at_most: Duration,
-}
-
-impl SavedTime {
-    pub(crate) fn add(&mut self, estimate: Duration, at_most: Duration) {
-        self.estimate += estimate;
-        self.at_most += at_most;
-    }
-}
 
 /// A worker's session for the time of one request, which counts as a busy core and borrows idle ones.
 pub(crate) struct ElasticSession<'a> {

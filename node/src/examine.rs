@@ -15,7 +15,7 @@ use std::{
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    Files, ModelFormat, RefusedEntry, Scan, Signature, VersionId,
+    Files, ModelFormat, RejectedEntry, Scan, Signature, VersionId,
     gguf::GgufFacts,
     language_model::folder_of,
     policy, scan,
@@ -237,7 +237,7 @@ fn look(
         })
     };
     let told = scan.refused.into_iter().filter(|refused| only.is_none_or(|only| is_of(&refused.path, only)));
-    let refused = told.map(|RefusedEntry { path, reason }| NoModel { path, reason }).collect();
+    let refused = told.map(|RejectedEntry { path, reason }| NoModel { path, reason }).collect();
     Ok(Examination { models, refused })
 }
 

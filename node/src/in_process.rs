@@ -11,113 +11,21 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
-use lineside_mesh::{Cancelled, Responder};
+use lineside_mesh::Cancelled;
 use lineside_wire::{
-    AlignedBuffer, CallContext, Executed, Fault, FaultCode, InferParams, InferResult, Limits, ModelName,
-    ModelVersion, PayloadBuilder, RunReport,
+    CallContext, Fault, FaultCode, InferParams, Limits, ModelName, ModelVersion, PayloadBuilder,
 };
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     cancellation::Canceller,
-    pipeline::StepReply,
-    rollout::RolloutReply,
+    reply::{Failed, Inferred, Reply},
     service::{ModelCall, NodeService},
 };
 
 /// Longest texts of a request, in bytes, with which its document is certain to be shorter than one may be. What is longer
 /// goes over the network, where its length is known.
 const TEXTS_BYTES_MAX: usize = 16 << 10;
-
-/// What a node says to an inference of its own process.
-#[derive(Debug)]
-pub struct Inferred {
-    /// Model, version, outputs.
-    pub result: InferResult,
-    /// The outputs' bytes, each where a received payload would have it.
-    pub payload: Bytes,
-    /// How long it took, and how much there is to do.
-    pub report: RunReport,
-}
-
-/// Why an inference brought nothing back, and how much there is to do.
-pub type Failed = (Fault, Option<RunReport>);
-
-/// Where the answer to an inference goes.
-#[derive(Debug)]
-pub(crate) enum Reply {
-    /// To a peer.
-    Peer(Responder),
-    /// To a caller in this process, who cancels by this flag.
-    Here(oneshot::Sender<Result<Inferred, Failed>>, Cancelled),
-    /// To one of them, by way of a new version's rollout.
-    Rollout(Box<RolloutReply>),
-    /// To the pipeline whose step it is.
-    Step(Box<StepReply>),
-}
-
-impl From<Responder> for Reply {
-    fn from(responder: Responder) -> Self {
-        Self::Peer(responder)
-    }
-}
-
-impl Reply {
-    /// The flag that is set when the caller goes away or cancels.
-    pub(crate) fn cancelled(&self) -> Cancelled {
-        match self {
-            Self::Peer(responder) => responder.cancelled(),
-            Self::Here(_, cancelled) => cancelled.clone(),
-            Self::Rollout(reply) => reply.cancelled(),
-            Self::Step(reply) => reply.cancelled.clone(),
-        }
-    }
-
-    /// Answers with outputs.
-    pub(crate) fn answer(self, result: InferResult, report: RunReport, payload: PayloadBuilder) {
-        match self {
-            Self::Peer(responder) => responder.answer(&result, Some(&report), payload),
-            Self::Here(caller, _) => {
-                let outcome = match Limits::default().check_payload(payload.length()) {
-                    Ok(()) => Ok(Inferred { result, payload: whole(payload), report }),
-                    Err(refusal) => Err((Fault { executed: Executed::Yes, ..refusal.into() }, None)),
-                };
-                // Fails only when the caller went away meanwhile.
-                drop(caller.send(outcome));
-            }
-            Self::Rollout(reply) => reply.answer(result, report, payload),
-            Self::Step(reply) => reply.answer(result, &report, payload),
-        }
-    }
-
-    /// Answers with a fault.
-    pub(crate) fn fail(self, fault: &Fault, report: Option<&RunReport>) {
-        match self {
-            Self::Peer(responder) => responder.fail(fault, report),
-            Self::Here(caller, _) => drop(caller.send(Err((fault.clone(), report.cloned())))),
-            Self::Rollout(reply) => reply.fail(fault, report),
-            Self::Step(reply) => reply.fail(fault),
-        }
-    }
-}
-
-/// A payload in one piece. That of a single output is one already.
-fn whole(payload: PayloadBuilder) -> Bytes {
-    let length = payload.length();
-    let mut chunks = payload.into_chunks();
-    match chunks.len() {
-        0 => BytesMut::new().freeze(),
-        1 => chunks.swap_remove(0),
-        _ => {
-            let mut whole = AlignedBuffer::with_length(length);
-            for chunk in chunks {
-                whole.fill(&chunk);
-            }
-            whole.freeze()
-        }
-    }
-}
 
 /// An inference on its way. Dropped, it is cancelled.
 pub struct InProcessCall {
@@ -209,9 +117,11 @@ fn texts(params: &InferParams, context: &CallContext) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use lineside_wire::{Parameter, TensorHeader};
 
     use super::*;
+    use crate::reply::whole;
 
     #[test]
     fn what_is_short_enough_for_this_process_is_short_enough_for_the_network() {

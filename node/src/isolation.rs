@@ -56,7 +56,7 @@ use self::{
     verdicts::{SUSPECT_FOR, Verdicts},
     wire::{OpenedModel, Order},
 };
-use crate::{model::ThreadGuard, statistics::now_ms};
+use crate::{statistics::now_ms, thread_guard::ThreadGuard};
 
 /// When a model is tried again that could not be opened where it belongs.
 const RETRY_AFTER: Duration = Duration::from_secs(60);

@@ -83,6 +83,8 @@ mod pending_loads;
 mod pipeline;
 mod queue;
 mod reload;
+mod reply;
+mod request;
 mod rollout;
 mod scheduler;
 mod sequence;
@@ -90,6 +92,7 @@ mod service;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod thread_guard;
 pub mod validation;
 mod worker;
 
@@ -101,11 +104,11 @@ pub use examine::{
     Examination, ExamineError, ExaminedModel, ExaminedVersion, FileFacts, NoModel, Opening, Outlook, examine,
     examine_one,
 };
-pub use in_process::{Failed, InProcessCall, Inferred};
+pub use in_process::InProcessCall;
 pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::{
-    ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RefusedEntry, Replica, RepositoryVersion,
+    ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RejectedEntry, Replica, RepositoryVersion,
     VersionFiles, VersionId, WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck,
     received_path, received_steps,
 };
@@ -114,6 +117,7 @@ pub use lineside_node_tasks::{measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use reload::ModelControl;
+pub use reply::{Failed, Inferred};
 pub use rollout::RolloutWord;
 pub use service::NodeService;
 pub use statistics::ModelUsage;

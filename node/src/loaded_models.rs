@@ -12,7 +12,7 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use lineside_node_repository::{
-    MODELS_MAX, RefusedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
+    MODELS_MAX, RejectedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
 };
 use lineside_wire::{
     Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, SharedPipeline,
@@ -44,7 +44,7 @@ struct Entry {
 /// Every model version of the repository, with the model where it serves.
 pub(crate) struct LoadedModels {
     table: ArcSwap<Table>,
-    refused: ArcSwap<Vec<RefusedEntry>>,
+    refused: ArcSwap<Vec<RejectedEntry>>,
     gone: ArcSwapOption<String>,
     idle_versions: ArcSwap<IdleVersions>,
     /// The version that serves where none is named, while a newer one proves itself.
@@ -210,7 +210,7 @@ impl LoadedModels {
     }
 
     /// What the repository holds that is no model.
-    pub(crate) fn refused(&self) -> Vec<RefusedEntry> {
+    pub(crate) fn refused(&self) -> Vec<RejectedEntry> {
         Vec::clone(&self.refused.load())
     }
 
@@ -223,7 +223,7 @@ impl LoadedModels {
         self.gone.store(reason.map(Arc::new));
     }
 
-    pub(crate) fn set_refused(&self, refused: Vec<RefusedEntry>) {
+    pub(crate) fn set_refused(&self, refused: Vec<RejectedEntry>) {
         self.refused.store(Arc::new(refused));
         self.tell();
     }

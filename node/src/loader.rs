@@ -35,13 +35,14 @@ use crate::{
     cancellation::Canceller,
     elastic::Cores,
     loaded_models::LoadedModels,
-    model::{Model, ThreadGuard},
+    model::Model,
     opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
     reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Situation, Step},
     rollout::Rollouts,
     statistics::now_ms,
+    thread_guard::ThreadGuard,
 };
 
 use listing::ON_DEMAND;

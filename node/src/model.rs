@@ -1,32 +1,32 @@
 //! One loaded version of a model: its signature, its waiting calls, and a thread per session.
 
 use std::{
-    convert::Infallible,
     io,
     sync::{Arc, Weak},
     thread,
     time::Duration,
 };
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use crossbeam_channel::TrySendError;
 use lineside_node_generation::Generator;
 use lineside_node_repository::{Signature, VersionId, settings::Settings};
-use lineside_node_runtime::backend::{OpenError, STACK_BYTES, Session, providers::CPU};
+use lineside_node_runtime::backend::{Options, STACK_BYTES, Session, providers::CPU};
 use lineside_node_tasks::Tasks;
 use lineside_wire::{EngineInfo, NodeId};
 
 use crate::{
-    batcher::WaitingRequest,
+    batcher::{Rules, WaitingRequest},
     cache::ResponseCache,
     cancellation::{Canceller, Slot, WatchedVersion},
-    elastic::{Cores, Instances},
-    opening::ReadyVersion,
+    elastic::{Cores, Elasticity, Instances},
     pipeline::BoundPipeline,
     queue::Lane,
+    request::QueuedRequest,
     scheduler::{RequestSender, Scheduler},
     sequence::Sequences,
     statistics::Counters,
-    worker::{Post, QueuedRequest, Worker},
+    thread_guard::{ThreadGuard, ThreadsEnded},
+    worker::{OnSessionLost, Post, ReopenSession, Worker},
 };
 
 /// A version that serves. When it is dropped, its workers finish what waits and end.
@@ -55,26 +55,6 @@ pub(crate) struct Model {
     ended: ThreadsEnded,
 }
 
-/// Held by a thread while it lives; never sent on.
-pub(crate) type ThreadGuard = Sender<Infallible>;
-
-/// Tells when every thread that held a [`ThreadGuard`] has ended.
-#[derive(Clone)]
-pub(crate) struct ThreadsEnded(Receiver<Infallible>);
-
-impl ThreadsEnded {
-    /// What the threads hold, and what tells of their end.
-    pub(crate) fn pair() -> (ThreadGuard, Self) {
-        let (alive, ended) = bounded(0);
-        (alive, Self(ended))
-    }
-
-    /// Whether they have ended within this time.
-    pub(crate) fn within(&self, time: Duration) -> bool {
-        matches!(self.0.recv_timeout(time), Err(RecvTimeoutError::Disconnected))
-    }
-}
-
 /// What the workers of a version need of the node.
 pub(crate) struct WorkerContext {
     pub(crate) node: NodeId,
@@ -92,9 +72,6 @@ pub(crate) struct WorkerContext {
     /// Told, with the reason, when a session is lost for good.
     pub(crate) lost: Arc<OnSessionLost>,
 }
-
-pub(crate) type ReopenSession = dyn Fn() -> Result<Box<dyn Session>, OpenError> + Send + Sync;
-pub(crate) type OnSessionLost = dyn Fn(&str) + Send + Sync;
 
 impl Model {
     /// Starts a thread for each session.
@@ -209,4 +186,26 @@ fn lane(ready: &ReadyVersion, queue_max: usize) -> Lane {
     // Until the first call, what was measured at load is the best guess.
     ready.run_time.into_iter().for_each(|took| lane.ran(took));
     lane
+}
+
+/// A version that is ready to serve.
+pub(crate) struct ReadyVersion {
+    pub(crate) sessions: Vec<Box<dyn Session>>,
+    pub(crate) elasticity: Elasticity,
+    pub(crate) signature: Signature,
+    pub(crate) settings: Settings,
+    pub(crate) tasks: Tasks,
+    pub(crate) sequences: Option<Sequences>,
+    pub(crate) cache: Option<ResponseCache>,
+    pub(crate) rules: Rules,
+    pub(crate) info: EngineInfo,
+    /// How long a run of one row takes, where that was measured.
+    pub(crate) run_time: Option<Duration>,
+    /// How one session is opened again.
+    pub(crate) options: Options,
+    /// In the place of sessions, where it is a language model.
+    pub(crate) generator: Option<Generator>,
+    pub(crate) pipeline: Option<Arc<BoundPipeline>>,
+    /// Opens a session again, where that is not the engine's job.
+    pub(crate) reopen: Option<Arc<ReopenSession>>,
 }

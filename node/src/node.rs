@@ -15,7 +15,9 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::bounded;
 use lineside_node_generation::{RunningGenerations, SchemaValidator};
-use lineside_node_repository::{ClusterModels, RefusedEntry, VersionFiles, VersionId, load_check::LoadCheck};
+use lineside_node_repository::{
+    ClusterModels, RejectedEntry, VersionFiles, VersionId, load_check::LoadCheck,
+};
 use lineside_node_runtime::{
     backend::{Backend, LibraryError, OnnxRuntime},
     threads::{cores, physical_cores, yield_to_the_network},
@@ -32,7 +34,6 @@ use crate::{
     isolation::{Isolation, IsolationConfig},
     loaded_models::LoadedModels,
     loader::{Loader, ORDERS_MAX, Order, Parts},
-    model::ThreadsEnded,
     opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
@@ -40,6 +41,7 @@ use crate::{
     rollout::{RolloutWord, Rollouts},
     service::{NodeService, NodeState, NodeThreads},
     statistics::ModelUsage,
+    thread_guard::ThreadsEnded,
 };
 
 /// How a node runs models.
@@ -200,7 +202,8 @@ impl Node {
             .map_err(NodeError::Thread)?;
         let draining = AtomicBool::new(false);
         let cleared = Mutex::default();
-        let node_state = Arc::new(NodeState {
+        let node_state = Arc::new_cyclic(|this| NodeState {
+            this: this.clone(),
             node: id,
             loaded_models,
             queue,
@@ -215,7 +218,6 @@ impl Node {
             cluster_changed,
             rollouts,
         });
-        node_state.rollouts.serves(Arc::downgrade(&node_state));
         if let Some(pending_loads) = &node_state.pending_loads {
             pending_loads.serves(Arc::downgrade(&node_state));
         }
@@ -309,7 +311,7 @@ impl Node {
 
     /// What is to be said of the repository and belongs to no name among [`Self::models`].
     #[must_use]
-    pub fn refused(&self) -> Vec<RefusedEntry> {
+    pub fn refused(&self) -> Vec<RejectedEntry> {
         let mut refused = self.service.node_state.loaded_models.refused();
         refused.retain(|refused| refused.listed_as().is_none());
         refused

@@ -20,9 +20,9 @@ use std::{
     time::Duration,
 };
 
-use lineside_node_generation::{Generator, SchemaValidator};
+use lineside_node_generation::SchemaValidator;
 use lineside_node_repository::{
-    Files, ModelFormat, Signature,
+    Files, ModelFormat,
     foreign::is_gguf,
     gguf::{self, ConvertedModel},
     language_model::folder_of,
@@ -36,7 +36,7 @@ use lineside_node_runtime::{
     measure::{self, Decision, Measurement},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
-use lineside_node_tasks::{Tasks, golden, schema};
+use lineside_node_tasks::{golden, schema};
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
@@ -46,13 +46,8 @@ pub(crate) use self::{
     tasks::ScannedVersion,
 };
 use crate::{
-    batcher::Rules,
-    cache::ResponseCache,
-    elastic::Elasticity,
-    model::ReopenSession,
-    pipeline::{BoundPipeline, StepSource},
-    rollout::VerdictWords,
-    sequence::Sequences,
+    batcher::Rules, cache::ResponseCache, model::ReadyVersion, pipeline::StepSource,
+    rollout::verdicts::VerdictWords, sequence::Sequences,
 };
 
 /// How often a version is opened whose files are changed each time between their check and their use.
@@ -70,28 +65,6 @@ pub(crate) struct ModelOpener {
     pub(crate) schema_trial: Option<SchemaValidator>,
     /// Where findings, optimised models and compiled engines are kept.
     pub(crate) cache: Option<PathBuf>,
-}
-
-/// A version that is ready to serve.
-pub(crate) struct ReadyVersion {
-    pub(crate) sessions: Vec<Box<dyn Session>>,
-    pub(crate) elasticity: Elasticity,
-    pub(crate) signature: Signature,
-    pub(crate) settings: Settings,
-    pub(crate) tasks: Tasks,
-    pub(crate) sequences: Option<Sequences>,
-    pub(crate) cache: Option<ResponseCache>,
-    pub(crate) rules: Rules,
-    pub(crate) info: EngineInfo,
-    /// How long a run of one row takes, where that was measured.
-    pub(crate) run_time: Option<Duration>,
-    /// How one session is opened again.
-    pub(crate) options: Options,
-    /// In the place of sessions, where it is a language model.
-    pub(crate) generator: Option<Generator>,
-    pub(crate) pipeline: Option<Arc<BoundPipeline>>,
-    /// Opens a session again, where that is not the engine's job.
-    pub(crate) reopen: Option<Arc<ReopenSession>>,
 }
 
 impl ModelOpener {

@@ -20,8 +20,9 @@ use tokio::time::Instant;
 use crate::{
     demand::{ParkedCalls, WAITING_MAX},
     loader::Order,
-    model::ThreadGuard,
-    service::{CALL_TIME_MAX, NodeState, draining},
+    request::CALL_TIME_MAX,
+    service::{NodeState, draining},
+    thread_guard::ThreadGuard,
 };
 
 /// When to come again while no more may wait.

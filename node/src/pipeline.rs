@@ -9,6 +9,7 @@
 //! it, with its response cache.
 
 mod binding;
+pub(crate) mod canary;
 mod execution;
 mod parts;
 mod step_queue;
@@ -26,13 +27,13 @@ use self::execution::Execution;
 pub(crate) use self::{
     binding::{Binding, Canary, Definition, NESTED, StepSerials, StepSource, StepVersions, step_error},
     execution::PipelineInput,
-    step_queue::{StepOutput, StepQueue, StepReply, StepTerms},
+    step_queue::{StepOutput, StepQueue, StepTerms},
 };
 use crate::{
     cancellation::is_abandoned,
     queue::Caller,
+    request::CALL_TIME_MAX,
     rollout::{Route, RunningRollout},
-    service::CALL_TIME_MAX,
 };
 
 /// A pipeline with the loaded models of its steps.
@@ -47,13 +48,6 @@ pub(crate) struct BoundPipeline {
     /// What it was bound to, for each of the definition's models.
     pub(crate) serials: Vec<StepSerials>,
     pub(crate) queue: StepQueue,
-}
-
-/// What a worker needs of a pipeline's request besides its tensors.
-pub(crate) struct PipelineParams {
-    pub(crate) params: InferParams,
-    /// An earlier attempt failed, so this one is kept from new versions.
-    pub(crate) is_retry: bool,
 }
 
 impl BoundPipeline {

@@ -7,11 +7,12 @@ mod plan;
 
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded, never};
 use lineside_node_repository::Stamps;
+use lineside_wire::wall_clock;
 use notify::{
     Config, ErrorKind, Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
@@ -146,7 +147,7 @@ impl Changes {
     /// Whether these files may be loaded: not while they are being written, where the look could not wait for that.
     pub(crate) fn may_load<'a>(&self, mut files: impl Iterator<Item = &'a Stamps>) -> bool {
         let is_hurried = (1..=HURRIED_MAX).contains(&self.pace.hurried);
-        !is_hurried || !files.any(|files| files.were_written_within(self.pace.settle, SystemTime::now()))
+        !is_hurried || !files.any(|files| files.were_written_within(self.pace.settle, wall_clock()))
     }
 }
 

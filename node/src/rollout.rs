@@ -10,16 +10,14 @@
 //! holds for all of them. So nobody coordinates, a node alone needs nobody, and a version that fails on one node is gone from
 //! all a moment later. What was decided outlives a restart.
 
-mod decision;
+pub(crate) mod decision;
 mod nok_share;
-mod reply;
-mod step;
-mod verdicts;
+pub(crate) mod verdicts;
 
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use arc_swap::ArcSwap;
@@ -37,12 +35,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use self::decision::{Rollout, Verdict};
-use crate::{service::NodeState, statistics::now_ms};
+use self::decision::{Decision, Rollout};
+use crate::statistics::now_ms;
 
 pub(crate) use decision::{Route, Side};
-pub(crate) use reply::RolloutReply;
-pub(crate) use verdicts::VerdictWords;
+use verdicts::VerdictWords;
 
 /// Most versions of which it is known how they did. A node has some models, and of each the last few matter.
 const KNOWN_MAX: usize = 256;
@@ -109,17 +106,17 @@ pub(crate) struct RunningRollout {
     rollout: Mutex<Rollout>,
     /// Of the old and of the new version; `None` where verdicts are not compared.
     words: Option<[VerdictWords; 2]>,
-    verdict: OnceLock<Verdict>,
+    pub(crate) verdict: OnceLock<Decision>,
     changed: Sender<()>,
 }
 
 impl RunningRollout {
-    fn lock(&self) -> MutexGuard<'_, Rollout> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Rollout> {
         self.rollout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes something that has happened, and decides what follows from it.
-    fn note(&self, event: impl FnOnce(&mut Rollout)) {
+    pub(crate) fn note(&self, event: impl FnOnce(&mut Rollout)) {
         let verdict = {
             let mut rollout = self.lock();
             event(&mut rollout);
@@ -131,7 +128,7 @@ impl RunningRollout {
     }
 
     /// Counts the verdicts of an answer, which is then noted. `outputs` is called only where verdicts are compared.
-    fn count_verdicts<T: AsRef<[Tensor]>>(&self, side: Side, outputs: impl FnOnce() -> T) {
+    pub(crate) fn count_verdicts<T: AsRef<[Tensor]>>(&self, side: Side, outputs: impl FnOnce() -> T) {
         let Some([stable, candidate]) = &self.words else { return };
         let counts = if side == Side::Stable { stable } else { candidate }.count(outputs().as_ref());
         self.lock().judged(side, counts);
@@ -139,10 +136,10 @@ impl RunningRollout {
 
     /// The new version does not serve here any more: the one before takes all calls.
     pub(crate) fn stopped(&self, reason: String) {
-        self.end(Verdict::Back(reason));
+        self.end(Decision::RollBack(reason));
     }
 
-    fn end(&self, verdict: Verdict) {
+    fn end(&self, verdict: Decision) {
         // The first word counts; the loader does the rest.
         if self.verdict.set(verdict).is_ok() {
             let _full = self.changed.try_send(());
@@ -157,7 +154,6 @@ pub(crate) struct Rollouts {
     changed: Sender<()>,
     /// `None` keeps nothing for the next start.
     file: Option<PathBuf>,
-    node_state: OnceLock<Weak<NodeState>>,
 }
 
 #[derive(Default)]
@@ -211,14 +207,7 @@ impl Rollouts {
             known: Mutex::new(Known { rollouts, heard: None }),
             changed,
             file,
-            node_state: OnceLock::new(),
         })
-    }
-
-    /// Who takes calls that one version failed at to the other.
-    pub(crate) fn serves(&self, node_state: Weak<NodeState>) {
-        // Once, by the start of the node.
-        drop(self.node_state.set(node_state));
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -366,8 +355,8 @@ impl Rollouts {
             };
             let VersionId { name, version } = &running.id;
             let (state, reason, at_ms) = match verdict {
-                Verdict::Proved => (RolloutState::Proved, None, PROVED_AT_MS),
-                Verdict::Back(reason) => (RolloutState::Back, Some(reason.clone()), now_ms()),
+                Decision::Promote => (RolloutState::Proved, None, PROVED_AT_MS),
+                Decision::RollBack(reason) => (RolloutState::Back, Some(reason.clone()), now_ms()),
             };
             match &reason {
                 Some(reason) => warn!(model = %name, %version, from = %running.from, reason, "rolled back"),
@@ -408,8 +397,8 @@ impl Rollouts {
     fn decided(&self, id: &VersionId, info: &RolloutInfo) {
         let verdict = match info.state {
             RolloutState::Running => return,
-            RolloutState::Proved => Verdict::Proved,
-            RolloutState::Back => Verdict::Back(info.reason.clone().unwrap_or_default()),
+            RolloutState::Proved => Decision::Promote,
+            RolloutState::Back => Decision::RollBack(info.reason.clone().unwrap_or_default()),
         };
         if let Some(running) = self.running(&id.name).filter(|running| running.id == *id) {
             running.end(verdict);

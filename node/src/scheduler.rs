@@ -28,7 +28,7 @@ use self::idle::IdleSessions;
 use crate::{
     batcher::{BatchDecision, Batcher, RequestTraits, Rules, WaitingRequest},
     queue::Claim,
-    worker::QueuedRequest,
+    request::QueuedRequest,
 };
 
 /// The waiting requests of one version.

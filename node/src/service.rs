@@ -1,11 +1,12 @@
 //! Answers the calls of peers: what is quick at once, loading on the loader's thread, inference on a session's.
 
 mod generation;
+pub(crate) mod rollout;
 mod tokenize;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -30,23 +31,19 @@ use crate::{
     batcher::{RequestTraits, WaitingRequest},
     cache::CacheKey,
     cancellation::Canceller,
-    in_process::Reply,
     isolation::Isolation,
-    joining,
     loaded_models::LoadedModels,
     loader::Order,
-    model::{Model, ThreadsEnded},
+    model::Model,
     pending_loads::PendingLoads,
-    pipeline::PipelineParams,
     queue::{Caller, Place, PlaceRequest, Queue, Refusal},
+    reply::Reply,
+    request::{CALL_TIME_MAX, PipelineParams, QueuedRequest, rows, shape},
     rollout::Rollouts,
     sequence::Step,
     statistics::{self, now_ms},
-    worker::QueuedRequest,
+    thread_guard::ThreadsEnded,
 };
-
-/// Time for a call whose caller set no deadline: nothing waits for ever.
-pub(crate) const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How long the end of a node waits for a run that cannot be stopped.
 const END_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -67,6 +64,8 @@ pub struct NodeService {
 
 /// What a call needs of the node.
 pub(crate) struct NodeState {
+    /// For a call that a new version has failed, and that goes to the old one.
+    pub(crate) this: Weak<Self>,
     pub(crate) node: NodeId,
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) queue: Arc<Queue>,
@@ -498,19 +497,6 @@ fn traits(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestTrai
         deadline: late.into_std(),
         sequence: checked.step.as_ref().and_then(|step| step.id.clone()),
     }
-}
-
-pub(crate) const fn rows(request: &Request) -> u64 {
-    match request {
-        Request::Tensors { rows, .. } => *rows,
-        Request::Task(_) => 1,
-    }
-}
-
-/// What requests must share to run together; `None` where a request is no plain tensors.
-pub(crate) fn shape(request: &Request, rows_max: u32) -> Option<Arc<[u64]>> {
-    let Request::Tensors { fitting, .. } = request else { return None };
-    joining::shape(&fitting.inputs, u64::from(rows_max))
 }
 
 fn busy(name: &ModelName, refusal: Refusal, place_request: PlaceRequest) -> Fault {

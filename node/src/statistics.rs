@@ -9,13 +9,14 @@
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use lineside_node_repository::VersionId;
 use lineside_node_tasks::Run;
 use lineside_wire::{
-    ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion, Spent,
+    ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion,
+    Spent, wall_clock,
 };
 
 /// Most sizes of runs that are counted apart, in the order in which they come first. Callers choose the size.
@@ -261,7 +262,7 @@ impl Counters {
 
 /// The wall's clock, in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -10,8 +10,11 @@ mod work;
 use std::sync::Arc;
 
 use lineside_node_repository::VersionId;
-use lineside_node_runtime::{backend::guarded, threads::yield_to_the_network};
-use lineside_node_tasks::{Request, Tasks};
+use lineside_node_runtime::{
+    backend::{OpenError, Session, guarded},
+    threads::yield_to_the_network,
+};
+use lineside_node_tasks::Tasks;
 use lineside_wire::{Fault, FaultCode, NodeId};
 use tokio::time::Instant;
 use tracing::{error, warn};
@@ -19,33 +22,16 @@ use tracing::{error, warn};
 use self::{joint_run::JointRun, work::Work};
 use crate::{
     batcher::WaitingRequest,
-    cache::{CacheKey, ResponseCache},
+    cache::ResponseCache,
     cancellation::{Canceller, Slot},
     elastic::{Instances, LockedSession},
-    in_process::Reply,
-    model::{OnSessionLost, ReopenSession, ThreadGuard},
-    pipeline::PipelineParams,
     queue::Place,
+    request::QueuedRequest,
     scheduler::Scheduler,
-    sequence::{Sequences, Step},
+    sequence::Sequences,
     statistics::Counters,
+    thread_guard::ThreadGuard,
 };
-
-/// A request that was accepted and waits for a session. Dropped without an answer, its caller is told so.
-pub(crate) struct QueuedRequest {
-    pub(crate) request: Request,
-    /// What it does with its sequence.
-    pub(crate) step: Option<Step>,
-    /// Where its answer is kept.
-    pub(crate) cache_key: Option<CacheKey>,
-    /// Of a request to a pipeline.
-    pub(crate) pipeline: Option<Box<PipelineParams>>,
-    pub(crate) arrived: Instant,
-    pub(crate) deadline: Instant,
-    pub(crate) reply: Reply,
-    /// Last, so that it is given up after the answer: an idle node has answered everybody.
-    pub(crate) place: Place,
-}
 
 /// The thread that owns one session, and runs requests on it.
 pub(crate) struct Worker {
@@ -157,3 +143,7 @@ impl Worker {
         guarded(|| drop(old))
     }
 }
+
+pub(crate) type ReopenSession = dyn Fn() -> Result<Box<dyn Session>, OpenError> + Send + Sync;
+
+pub(crate) type OnSessionLost = dyn Fn(&str) + Send + Sync;

@@ -10,6 +10,7 @@
 //! This crate knows no gateway, no station and no other member.
 
 mod database;
+mod error;
 mod health;
 mod id;
 mod images;
@@ -24,13 +25,17 @@ mod settings;
 mod store;
 mod writer;
 
+pub use lineside_wire::{
+    InvalidVerdict, Verdict,
+    summary::{Label, Prediction},
+};
+
 pub use database::OpenError;
+pub use error::StoreError;
 pub use health::Health;
 pub use id::{InvalidRecordId, RecordId};
-pub use record::{
-    Correction, Durations, Failure, ImageInfo, InvalidVerdict, Label, NewRecord, NoImage, Record, Verdict,
-};
+pub use record::{Correction, Durations, Failure, ImageInfo, Member, NewRecord, NoImage, Record};
 pub use search::{Filter, PAGE_RECORDS_MAX, Page, Search, in_scope};
 pub use series::{BUCKETS_MAX, Bucket, Series, SeriesQuery};
 pub use settings::{BYTES_MIN, DAYS_MAX, InvalidSettings, Settings};
-pub use store::{Member, Store, StoreError};
+pub use store::Store;

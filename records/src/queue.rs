@@ -30,7 +30,7 @@ impl Entry {
     }
 
     pub(crate) fn prediction_bytes(&self) -> usize {
-        self.record.prediction.as_ref().map_or(0, |prediction| prediction.len())
+        self.record.prediction.as_ref().map_or(0, |prediction| prediction.json.len())
     }
 }
 
@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn large_predictions_fill_the_queue_by_their_bytes() {
-        let prediction = Some(Bytes::from(vec![0; PREDICTION_BYTES_MAX]));
+        let prediction =
+            Some(crate::Prediction { json: vec![0; PREDICTION_BYTES_MAX].into(), ..Default::default() });
         let mut queue = Queue::default();
         let mut push = || queue.push(NewRecord { prediction: prediction.clone(), ..NewRecord::default() });
         assert_eq!([push(), push()], [Admission::QueuedWithoutImage(NoImage::NotSent), Admission::Full]);

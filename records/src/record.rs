@@ -1,8 +1,13 @@
 //! What a record holds.
 
-use std::{fmt, str::FromStr};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use lineside_wire::{
+    Verdict,
+    summary::{Label, Prediction},
+};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{RecordId, id::TIME_MS_MAX};
@@ -10,59 +15,6 @@ use crate::{RecordId, id::TIME_MS_MAX};
 /// Longest name, label, part number or request id. Longer text is cut.
 pub(crate) const TEXT_BYTES_MAX: usize = 256;
 const MESSAGE_BYTES_MAX: usize = 1024;
-
-/// What became of a part.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Verdict {
-    /// A good part.
-    Ok,
-    /// A bad part.
-    Nok,
-    /// The prediction is too doubtful for either.
-    Unsure,
-    /// The inspection failed.
-    Error,
-    /// The model gives no verdict.
-    #[default]
-    None,
-}
-
-/// A text is no [`Verdict`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a verdict is `ok`, `nok`, `unsure`, `error` or `none`")]
-pub struct InvalidVerdict;
-
-impl Verdict {
-    /// Every verdict.
-    pub const ALL: [Self; 5] = [Self::Ok, Self::Nok, Self::Unsure, Self::Error, Self::None];
-
-    /// Its name in JSON, filters and the database.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Nok => "nok",
-            Self::Unsure => "unsure",
-            Self::Error => "error",
-            Self::None => "none",
-        }
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
-
-impl FromStr for Verdict {
-    type Err = InvalidVerdict;
-
-    fn from_str(text: &str) -> Result<Self, InvalidVerdict> {
-        Self::ALL.into_iter().find(|verdict| verdict.name().eq_ignore_ascii_case(text)).ok_or(InvalidVerdict)
-    }
-}
 
 /// A finished inspection, to be stored.
 #[derive(Clone, Debug, Default)]
@@ -79,8 +31,8 @@ pub struct NewRecord {
     pub version: Option<String>,
     /// The verdict that the caller got.
     pub verdict: Verdict,
-    /// The model's response, as JSON text.
-    pub prediction: Option<Bytes>,
+    /// The model's response, with its summary.
+    pub prediction: Option<Prediction>,
     /// Why there is no verdict.
     pub error: Option<Failure>,
     /// How long it took.
@@ -102,6 +54,12 @@ impl NewRecord {
                 truncate(text, TEXT_BYTES_MAX);
             }
         }
+        if let Some(prediction) = &mut self.prediction {
+            prediction.summary.labels.iter_mut().for_each(|found| truncate(&mut found.label, TEXT_BYTES_MAX));
+            // Truncation can make two labels equal.
+            let mut seen = BTreeSet::new();
+            prediction.summary.labels.retain(|found| seen.insert(found.label.clone()));
+        }
         if let Some(error) = &mut self.error {
             truncate(&mut error.code, TEXT_BYTES_MAX);
             truncate(&mut error.message, MESSAGE_BYTES_MAX);
@@ -114,9 +72,10 @@ impl NewRecord {
 }
 
 /// A stored inspection.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Record {
     /// Its id in the cluster.
+    #[schemars(with = "String")]
     pub id: RecordId,
     /// The time of the trigger or request, in milliseconds since 1970.
     pub time_ms: u64,
@@ -138,6 +97,7 @@ pub struct Record {
     /// share the pipeline's verdict come first, and then the best score.
     pub labels: Vec<Label>,
     /// The model's response.
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub prediction: Option<serde_json::Value>,
     /// There was a prediction, but it was too large to keep.
     pub prediction_omitted: bool,
@@ -155,17 +115,9 @@ pub struct Record {
     pub correction: Option<Correction>,
 }
 
-/// Something that the model found.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Label {
-    /// Its name.
-    pub label: String,
-    /// Its best score.
-    pub score: Option<f64>,
-}
-
 /// Why an inspection has no verdict.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RecordError")]
 pub struct Failure {
     /// The stable name of the error.
     pub code: String,
@@ -174,7 +126,8 @@ pub struct Failure {
 }
 
 /// How long an inspection took, in milliseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RecordDurations")]
 pub struct Durations {
     /// From the trigger or request to the result.
     pub total_ms: f64,
@@ -185,7 +138,7 @@ pub struct Durations {
 }
 
 /// A stored image file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageInfo {
     /// Derived from the file's first bytes, never from what a caller said: it is safe to serve.
     pub media_type: String,
@@ -218,7 +171,7 @@ impl ImageInfo {
 }
 
 /// Why a record has no image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NoImage {
     /// The request had none, or the camera sent none.
@@ -236,7 +189,8 @@ pub enum NoImage {
 }
 
 /// An operator's verdict.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RecordCorrection")]
 pub struct Correction {
     /// Who gave it.
     pub by: String,
@@ -268,4 +222,13 @@ pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
         text.truncate(text.floor_char_boundary(bytes_max));
         text.shrink_to_fit();
     }
+}
+
+/// The member whose records these are. Neither value is stored, so both may change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The end of each record's id.
+    pub id: String,
+    /// The name that records show.
+    pub name: String,
 }

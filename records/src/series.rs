@@ -1,5 +1,6 @@
 //! Counts per verdict and time bucket.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Filter, StoreError, Verdict, id::TIME_MS_MAX};
@@ -54,7 +55,8 @@ pub struct Series {
 }
 
 /// How many records have each verdict. Corrections do not change it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RecordBucket")]
 pub struct Bucket {
     /// Its begin, in milliseconds since 1970.
     pub time_ms: u64,

@@ -14,9 +14,11 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     Correction, Health, NewRecord, OpenError, Page, Record, RecordId, Search, Series, SeriesQuery, Settings,
     database::{self, Database, DatabaseError, Reader},
+    error::StoreError,
     health::{Monitor, Severity, lock},
     images::Images,
     queue::{Admission, Queue},
+    record::Member,
     writer::{Command, Writer},
 };
 
@@ -28,40 +30,6 @@ const READS_MAX: usize = 512;
 const COMMANDS_MAX: usize = 64;
 /// How often a flush looks for room among them.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The member whose records these are. Neither value is stored, so both may change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// The end of each record's id.
-    pub id: String,
-    /// The name that records show.
-    pub name: String,
-}
-
-/// Why the store gives no result. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// No record has this id.
-    #[error(
-        "there is no such record: the oldest ones are deleted at `records.bytes_max` and `records.days_max`"
-    )]
-    NotFound,
-    /// The record has no image.
-    #[error("the record has no image")]
-    NoImage,
-    /// The request is wrong, and would be on every member.
-    #[error("{0}")]
-    Invalid(String),
-    /// Too many requests wait. Another attempt can help.
-    #[error("too many requests for records wait for the disk: try again")]
-    Busy,
-    /// The member is shutting down.
-    #[error("the records are closed, because the member is shutting down")]
-    Closed,
-    /// The disk or the database failed.
-    #[error("{0}")]
-    Storage(String),
-}
 
 /// One member's records. Clones share them. When the last clone is dropped, the queue is written in the background.
 #[derive(Clone)]

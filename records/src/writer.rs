@@ -7,6 +7,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use lineside_wire::wall_clock;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 
@@ -270,5 +271,5 @@ fn reason(error: &io::Error) -> NoImage {
 }
 
 fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
+    wall_clock().duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
 }

@@ -1,10 +1,6 @@
 //! The loop that feeds the state machine and carries out its outputs.
 
-use std::{
-    future::pending,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{future::pending, sync::Arc, time::UNIX_EPOCH};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -13,12 +9,17 @@ use tokio::{
 
 use lineside_station_camera::{Camera, CameraError, Frame};
 use lineside_station_machine::{
-    ErrorCode, Finished, Input, Machine, Outcome, Output, State, StationSignals, Timing,
+    ErrorCode, Finding, Finished, Input, Machine, Outcome, Output, State, StationSignals, Timing,
+};
+use lineside_wire::{
+    PART_BYTES_MAX,
+    summary::{Prediction, Summary, VerdictWords},
+    wall_clock,
 };
 
 use crate::{
-    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
-    StationConfig, TriggerConfig, TriggerError, cadence::Cadence, prediction, status::Progress,
+    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
+    StationConfig, TriggerConfig, cadence::Cadence, status::Progress,
 };
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
@@ -40,7 +41,7 @@ pub(crate) enum Request {
 /// The end of an inspection's step, with the inspection's number.
 enum Step {
     Image(u64, Result<Frame, CameraError>),
-    Prediction(u64, Result<Prediction, InspectError>),
+    Prediction(u64, Result<ModelResponse, InspectError>),
 }
 
 /// What belongs to the running inspection. Dropping it cancels the step.
@@ -51,7 +52,7 @@ struct Current {
     caller: Option<Caller>,
     image: Option<Image>,
     model_version: Option<String>,
-    prediction: Option<serde_json::Value>,
+    prediction: Option<Prediction>,
     /// What the camera or the model said about its failure.
     failure: Option<(ErrorCode, String)>,
 }
@@ -192,15 +193,16 @@ impl Driver {
     fn take_prediction(
         &mut self,
         number: u64,
-        prediction: Result<Prediction, InspectError>,
+        prediction: Result<ModelResponse, InspectError>,
     ) -> Result<Input, (ErrorCode, String)> {
-        let Prediction { model_version, json } =
+        let ModelResponse { model_version, prediction } =
             prediction.map_err(|error| (error.code(), error.to_string()))?;
         self.current.model_version = model_version;
-        let json = serde_json::from_slice(&json)
-            .map_err(|error| (ErrorCode::InferenceFailed, format!("the prediction is not JSON: {error}")))?;
-        let finding = prediction::finding(&json, &self.config.pass, &self.config.fail);
-        self.current.prediction = Some(json);
+        let Summary { word, score, is_truncated, is_unsure, .. } = &prediction.summary;
+        let verdict =
+            VerdictWords { pass: &self.config.pass, fail: &self.config.fail }.meaning(word.as_deref());
+        let finding = Finding { verdict, truncated: *is_truncated, unsure: *is_unsure, score: *score };
+        self.current.prediction = Some(prediction);
         Ok(Input::Prediction { number, finding })
     }
 
@@ -300,7 +302,7 @@ impl Driver {
             Failure::new(code, message)
         });
         let is_late = outcome.error() == Some(ErrorCode::Deadline);
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
         let inspection = Inspection {
             station: self.config.name.clone(),
             number,
@@ -329,4 +331,21 @@ async fn finish_step(step: &mut Option<BoxFuture<Step>>) -> Step {
     let finished = future.await;
     *step = None;
     finished
+}
+
+/// Why a call got no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TriggerError {
+    /// Another inspection runs. The trigger is counted as missed.
+    #[error("the station is inspecting another part; wait for its result")]
+    Busy,
+    /// The PLC would take the call's result for its own part's. Nothing was started.
+    #[error("only its PLC triggers this station")]
+    PlcOnly,
+    /// Nothing was started.
+    #[error("a part number has 1 to {PART_BYTES_MAX} bytes, and no control characters")]
+    InvalidPart,
+    /// The station no longer runs.
+    #[error("the station has stopped")]
+    Stopped,
 }

@@ -7,6 +7,7 @@ use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
 use lineside_station_machine::{ErrorCode, Outcome};
+use lineside_wire::summary::Prediction;
 
 /// A future that a trait object returns.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
@@ -14,7 +15,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 /// Runs a model, anywhere in the cluster.
 pub trait Inspector: Send + Sync + 'static {
     /// Predicts for one image. The future must not block, and is dropped when the inspection ends without it.
-    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<Prediction, InspectError>>;
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>>;
 }
 
 /// Learns of every finished inspection, errors included.
@@ -43,11 +44,11 @@ pub struct InspectRequest {
 
 /// A model's response.
 #[derive(Clone, Debug)]
-pub struct Prediction {
+pub struct ModelResponse {
     /// The version that ran.
     pub model_version: Option<String>,
-    /// The JSON object that `/predict` returns.
-    pub json: Bytes,
+    /// The JSON object that `/predict` returns, with its summary.
+    pub prediction: Prediction,
 }
 
 /// Why there is no prediction. Each variant holds a message for the operator.
@@ -105,7 +106,7 @@ pub struct Inspection {
     /// The version that ran.
     pub model_version: Option<String>,
     /// The model's response, if it came in time.
-    pub prediction: Option<serde_json::Value>,
+    pub prediction: Option<Prediction>,
     /// From the trigger to the image.
     #[serde(rename = "image_wait_ms", serialize_with = "optional_millis")]
     pub image_wait: Option<Duration>,

@@ -14,21 +14,23 @@ mod config;
 mod driver;
 mod inspection;
 mod modbus;
-mod prediction;
+mod registers;
 mod station;
 mod status;
 
 pub use lineside_station_camera::{CameraConfig, CameraMode};
 pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
+pub use lineside_wire::PART_BYTES_MAX;
 
 pub use config::{
     InvalidStation, ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig,
     TriggerConfig,
 };
+pub use driver::TriggerError;
 pub use inspection::{
-    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
+    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
 };
 #[doc(hidden)]
 pub use modbus::fuzz_requests;
-pub use station::{PART_BYTES_MAX, Station, StationHandle, TriggerError};
+pub use station::{Station, StationHandle};
 pub use status::{CameraStatus, PlcStatus, Status};

@@ -2,7 +2,6 @@
 
 mod client;
 mod frame;
-mod registers;
 mod server;
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -13,7 +12,6 @@ use crate::{driver::Request, status::PlcStatus};
 
 pub(crate) use client::poll_plc;
 pub use frame::fuzz_requests;
-pub(crate) use registers::REGISTERS;
 pub(crate) use server::serve_plc;
 
 /// A Modbus task's connection to the station's driver.

@@ -10,20 +10,18 @@ use tokio::{
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval_at, timeout},
 };
-use tracing::Instrument;
 
 use lineside_station_camera::{Camera, CameraError, Health};
 use lineside_station_machine::State;
+use lineside_wire::PART_BYTES_MAX;
+use tracing::Instrument;
 
 use crate::{
     Inspection, Inspector, Observer, PlcStatus, StationConfig, Status, TriggerConfig,
-    driver::{Driver, Request},
+    driver::{Driver, Request, TriggerError},
     modbus::{self, Link},
     status::Progress,
 };
-
-/// The longest part number of a call, in bytes.
-pub const PART_BYTES_MAX: usize = 128;
 
 /// Requests that wait for the driver, which never waits for I/O between two of them.
 const REQUESTS_MAX: usize = 16;
@@ -46,23 +44,6 @@ pub struct StationHandle {
     requests: mpsc::Sender<Request>,
     progress: watch::Receiver<Progress>,
     plc: Option<watch::Receiver<PlcStatus>>,
-}
-
-/// Why a call got no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TriggerError {
-    /// Another inspection runs. The trigger is counted as missed.
-    #[error("the station is inspecting another part; wait for its result")]
-    Busy,
-    /// The PLC would take the call's result for its own part's. Nothing was started.
-    #[error("only its PLC triggers this station")]
-    PlcOnly,
-    /// Nothing was started.
-    #[error("a part number has 1 to {PART_BYTES_MAX} bytes, and no control characters")]
-    InvalidPart,
-    /// The station no longer runs.
-    #[error("the station has stopped")]
-    Stopped,
 }
 
 impl Station {

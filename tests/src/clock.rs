@@ -6,6 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use lineside_wire::wall_clock;
+
 use crate::Plan;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/clock.c");
@@ -22,7 +24,7 @@ impl WrongClock {
     #[must_use]
     pub fn of_1970(home: &Path) -> Self {
         let since =
-            SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("this machine's clock is right");
+            wall_clock().duration_since(SystemTime::UNIX_EPOCH).expect("this machine's clock is right");
         Self::make(home, 60 - seconds(since))
     }
 

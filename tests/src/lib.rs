@@ -1,7 +1,7 @@
 //! Whole clusters of real processes, for the stories in `tests/stories`.
 //!
 //! ```text
-//!   Floor ── an authority, a model repository, and the members that a story starts
+//!   TestCluster ── an authority, a model repository, and the members that a story starts
 //!     ├─ Member    one process of the `lineside` binary: killed, stopped, paused, restarted
 //!     ├─ Http      asks a gateway as any HTTP client does
 //!     ├─ Outsider  dials members with an identity of its own, and sends what no member would
@@ -18,7 +18,6 @@
 mod add;
 mod binary;
 mod clock;
-mod floor;
 mod library;
 mod load;
 mod member;
@@ -30,12 +29,12 @@ mod record;
 mod released;
 mod service;
 mod slot;
+mod test_cluster;
 mod wait;
 
 pub use add::{Added, Addends, PATIENTLY, add_by_http, add_by_quic};
 pub use binary::lineside;
 pub use clock::WrongClock;
-pub use floor::Floor;
 pub use library::library;
 pub use lineside_lab::{Http, HttpAnswer};
 pub use load::{Load, Tally};
@@ -47,4 +46,5 @@ pub use ports::reserved_address;
 pub use record::Record;
 pub use released::{Release, released};
 pub use slot::Slot;
+pub use test_cluster::TestCluster;
 pub use wait::{PATIENCE, eventually};

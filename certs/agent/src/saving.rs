@@ -139,18 +139,17 @@ fn save(store: &dyn Store, issued: Option<&Issued>, identity: &Identity) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
 
     use lineside_certs::{Authority, Subject};
-    use lineside_wire::Role;
+    use lineside_wire::{Role, wall_clock};
 
     use super::*;
 
     fn certificate() -> Issued {
         let home = tempfile::tempdir().expect("a directory");
-        let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now());
+        let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock());
         let authority = authority.expect("a fresh directory");
-        authority.issue(&Subject::new(Role::Node, "press"), SystemTime::now()).expect("the disk works")
+        authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).expect("the disk works")
     }
 
     /// One whose clock was kept already.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_certs::{Alarm, Identity, Verdict};
+use lineside_certs::{Alarm, Identity, TrustDecision};
 
 use crate::saving::WriteNews;
 
@@ -48,7 +48,7 @@ pub(crate) fn renewed(identity: &Identity, good_for: Duration, was_over: bool) {
 pub(crate) fn trust(identity: &Identity) {
     let trust = identity.trust();
     tracing::info!(number = trust.stamp().number, issuing = trust.issuing(), "a new trust list is in force");
-    if trust.judge(identity.holder()) == Verdict::Revoked {
+    if trust.judge(identity.holder()) == TrustDecision::Revoked {
         tracing::error!(
             "this member was revoked: the others reject it; to let the machine back in, move its identity \
              directory away and join again with a token"

@@ -16,6 +16,7 @@ use super::{
     keys::{self, AuthorityKeys},
     publish,
     registry::{ListFull, Merged, NewToken, Revoked, seconds},
+    template,
     transaction::Draft,
 };
 use crate::{
@@ -23,7 +24,6 @@ use crate::{
     audit::{Event, Line},
     encoding::{from_hex, to_hex},
     pem::write as pem,
-    template,
     x509::sha256,
 };
 

@@ -20,7 +20,7 @@ use crate::{
     chain::leads_to,
     csr::{self, Csr, CsrError},
     peer::holder,
-    request::expired,
+    renewal_proof::is_proven,
     token::TokenKey,
     x509::{Facts, sha256},
 };
@@ -197,7 +197,7 @@ impl Draft<'_> {
     fn proven_holder(&self, params: &RenewExpiredParams, exporter: &[u8; 32]) -> Option<PeerIdentity> {
         let certificate = CertificateDer::from(&params.certificate[..]);
         let facts = Facts::of(&certificate).ok()?;
-        if !expired::is_proven(&facts.public_key, params, exporter) {
+        if !is_proven(&facts.public_key, params, exporter) {
             return None;
         }
         let trust = Trust::own(&self.registry.trust.signed()).ok()?;

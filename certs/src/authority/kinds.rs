@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 pub use lineside_wire::API_KEY_PUSH;
-use lineside_wire::{NodeId, Role, SignedTrust, gateway_method, method};
+use lineside_wire::{NAMED_METHODS, NodeId, Role, SignedTrust, gateway_method, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
@@ -115,7 +115,16 @@ pub struct ApiKeyOrder {
 
 /// What an API key can be allowed. Those that a gateway allows together stand for each other: `models.list` and
 /// `models.get`, the three about the cluster, and cordoning a machine and taking that back.
-pub const API_KEY_METHODS: [&str; 21] = [
+pub const API_KEY_METHODS: [&str; PATTERN_METHODS.len() + NAMED_METHODS.len()] = {
+    let mut all = [""; _];
+    let (by_pattern, by_name) = all.split_at_mut(PATTERN_METHODS.len());
+    by_pattern.copy_from_slice(&PATTERN_METHODS);
+    by_name.copy_from_slice(&NAMED_METHODS);
+    all
+};
+
+/// The methods that a `*` can stand for.
+const PATTERN_METHODS: [&str; 10] = [
     method::INFER,
     method::MODELS_LIST,
     method::MODELS_GET,
@@ -126,17 +135,6 @@ pub const API_KEY_METHODS: [&str; 21] = [
     method::CLUSTER_STATUS,
     method::CLUSTER_WATCH,
     API_KEY_LOGGING,
-    method::MEMBER_CORDON,
-    method::MEMBER_UNDRAIN,
-    method::MEMBER_DRAIN,
-    gateway_method::TOKENS_CREATE,
-    gateway_method::REQUESTS_GET,
-    method::UPSTREAMS_CHECK,
-    API_KEY_PUSH,
-    gateway_method::RECORDS,
-    gateway_method::RECORDS_CORRECT,
-    gateway_method::KEYS_MANAGE,
-    gateway_method::JOBS_ALL,
 ];
 
 /// A usual set of methods for an API key. The key holds the methods, not the role.

@@ -44,13 +44,15 @@ impl Authority {
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::wall_clock;
+
     use super::*;
     use crate::Trust;
 
     #[test]
     fn a_signature_is_for_one_name_with_its_files_and_of_one_cluster() {
         let home = tempfile::tempdir().unwrap();
-        let now = SystemTime::now();
+        let now = wall_clock();
         let authority = |name: &str| Authority::create(&home.path().join(name), name, now).unwrap();
         let (own, other) = (authority("own"), authority("other"));
         let trust = Trust::own(&own.trust().unwrap()).unwrap();

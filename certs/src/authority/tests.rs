@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use lineside_wire::Role;
+use lineside_wire::{Role, wall_clock};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::*;
@@ -27,7 +27,7 @@ fn ask(token: &Token) -> JoinParams {
 #[test]
 fn on_a_full_disk_a_token_stays_open_and_no_certificate_is_told() {
     let home = tempfile::tempdir().unwrap();
-    let now = SystemTime::now();
+    let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
     let token = authority.create_token(&order, now).unwrap();
@@ -58,7 +58,7 @@ fn on_a_full_disk_a_token_stays_open_and_no_certificate_is_told() {
 #[test]
 fn a_lock_that_is_never_released_is_named() {
     let home = tempfile::tempdir().unwrap();
-    let now = SystemTime::now();
+    let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let held = authority.files.lock().unwrap();
     let error = authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), now).unwrap_err();
@@ -71,7 +71,7 @@ fn a_lock_that_is_never_released_is_named() {
 #[test]
 fn join_certificates_are_good_for_nothing_else() {
     let home = tempfile::tempdir().unwrap();
-    let now = SystemTime::now();
+    let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let old = authority.fingerprint();
     authority.rotation_start(now).unwrap();
@@ -88,7 +88,7 @@ fn join_certificates_are_good_for_nothing_else() {
 fn a_registry_that_is_cut_off_anywhere_has_the_token_or_has_it_not() {
     for step in Step::ALL {
         let home = tempfile::tempdir().unwrap();
-        let now = SystemTime::now();
+        let now = wall_clock();
         let place = home.path().join("ca");
         let authority = Authority::create(&place, "plant 2", now).unwrap();
         let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
@@ -107,7 +107,7 @@ fn a_cluster_whose_making_was_cut_off_is_there_or_says_what_to_do() {
     let places = (0..4).flat_map(|writes| Step::ALL.map(|step| (writes, step)));
     for (writes, step) in places {
         let data = tempfile::tempdir().unwrap();
-        let make = || crate::Identity::ensure(data.path(), "press", Role::Node, true, SystemTime::now());
+        let make = || crate::Identity::ensure(data.path(), "press", Role::Node, true, wall_clock());
         if cut::during(writes, step, make).is_some() {
             continue;
         }
@@ -127,7 +127,7 @@ fn a_cluster_whose_making_was_cut_off_is_there_or_says_what_to_do() {
 fn a_registry_that_is_missing_cut_short_or_garbage_is_named_and_never_replaced() {
     for damage in [None, Some(""), Some("{\"cluster\":"), Some("who knows"), Some("{\"form\": 99}")] {
         let home = tempfile::tempdir().unwrap();
-        let now = SystemTime::now();
+        let now = wall_clock();
         let place = home.path().join("ca");
         let authority = Authority::create(&place, "plant 2", now).unwrap();
         let path = authority.files.registry_path();

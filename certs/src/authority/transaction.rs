@@ -10,10 +10,10 @@ use super::{
     keys::AuthorityKeys,
     publish,
     registry::{Registry, seconds},
+    template,
 };
 use crate::{
     audit::{Event, Line},
-    template,
     x509::Facts,
 };
 

@@ -15,12 +15,13 @@ use super::{
     enrol::{RENEWALS_MAX, RENEWALS_PART, enrolled},
     refusals::Kind,
     registry::seconds,
+    template,
     transaction::Draft,
 };
 use crate::{
     PeerIdentity, WebName,
     audit::{Event, Line},
-    csr, template,
+    csr,
     x509::{Facts, permits},
 };
 

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use lineside_wire::wall_clock;
+
 use super::{files::NEXT_KEY, tests::Machine, *};
 use crate::{
     Revoke,
@@ -20,8 +22,8 @@ fn everywhere(mut work: impl FnMut(usize, Step) -> bool) -> usize {
 #[test]
 fn an_identity_that_is_stored_for_the_first_time_is_whole_or_not_there() {
     let home = tempfile::tempdir().unwrap();
-    let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
-    let issued = authority.issue(&Subject::new(Role::Node, "press"), SystemTime::now()).unwrap();
+    let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
+    let issued = authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
     let cuts = everywhere(|writes, step| {
         let data = tempfile::tempdir().unwrap();
         let directory = data.path().join(IDENTITY_DIRECTORY);
@@ -45,7 +47,7 @@ fn a_renewal_that_is_cut_off_anywhere_leaves_the_old_identity_or_the_new_one() {
     let cuts = everywhere(|writes, step| {
         let machine = Machine::new();
         let before = machine.load();
-        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), SystemTime::now()).unwrap();
+        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
         let issued = machine.renewed();
         let after = Identity::of(&issued).unwrap();
         let directory = machine.directory();
@@ -69,7 +71,7 @@ fn a_trust_list_that_is_cut_off_anywhere_is_the_old_one_or_the_new_one() {
     let cuts = everywhere(|writes, step| {
         let machine = Machine::new();
         let before = machine.load().trust().stamp();
-        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), SystemTime::now()).unwrap();
+        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
         let newer = Trust::own(&machine.authority.trust().unwrap()).unwrap();
         let directory = machine.directory();
         let cut = cut::during(writes, step, || Identity::store_trust(&directory, &newer));
@@ -96,7 +98,7 @@ fn a_file_that_is_missing_cut_short_or_garbage_is_named_and_never_replaced() {
             }
             let error = Identity::load(&machine.directory()).unwrap_err();
             assert!(error.to_string().contains(name), "{name}, {damage:?}: {error}");
-            let started = Identity::ensure(machine.home.path(), "x", Role::Node, true, SystemTime::now());
+            let started = Identity::ensure(machine.home.path(), "x", Role::Node, true, wall_clock());
             assert!(started.is_err(), "{name}, {damage:?}: another identity was made in its place");
             assert_eq!(fs::read(&path).ok(), damage.map(|bytes| whole[..bytes].to_vec()));
         }

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use lineside_wire::RenewParams;
+use lineside_wire::{RenewParams, wall_clock};
 use tempfile::TempDir;
 
 use super::{files::NEXT_KEY, *};
@@ -16,7 +16,7 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        Identity::ensure(home.path(), "press", Role::Node, true, SystemTime::now()).unwrap();
+        Identity::ensure(home.path(), "press", Role::Node, true, wall_clock()).unwrap();
         let authority = Authority::load(&home.path().join(AUTHORITY_DIRECTORY)).unwrap();
         Self { home, authority }
     }
@@ -33,7 +33,7 @@ impl Machine {
         let request = CertificateRequest::new();
         let present = self.load();
         let params = RenewParams { csr: request.csr().to_vec().into() };
-        let answer = self.authority.renew(present.holder(), &params, SystemTime::now()).unwrap();
+        let answer = self.authority.renew(present.holder(), &params, wall_clock()).unwrap();
         request.renew(&present, &answer).unwrap()
     }
 
@@ -63,7 +63,7 @@ fn a_power_cut_at_any_step_leaves_the_old_identity_or_the_new_one() {
         let machine = Machine::new();
         let before = machine.load();
         // A change of trust that comes along with the certificate.
-        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), SystemTime::now()).unwrap();
+        machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
         let issued = machine.renewed();
         let after = Identity::of(&issued).unwrap();
         let steps = machine.steps(&issued);
@@ -161,7 +161,7 @@ fn a_failed_renewal_leaves_the_old_identity_and_nothing_else() {
 fn a_renewal_of_another_member_is_not_written() {
     let machine = Machine::new();
     let before = machine.load();
-    let other = machine.authority.issue(&Subject::new(Role::Node, "press"), SystemTime::now()).unwrap();
+    let other = machine.authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
     let refused = Identity::store_renewed(&machine.directory(), &other).unwrap_err();
     assert!(matches!(refused, IdentityError::OtherMember(_)), "{refused}");
     assert_eq!(machine.load().holder(), before.holder());

@@ -11,7 +11,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
 
-use super::web_provider;
+use crate::crypto::web_provider;
 
 /// Settings for connections to whoever has one of the certificates in this file (PEM), or one that they have issued.
 ///

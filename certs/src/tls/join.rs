@@ -17,9 +17,10 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::{TlsError, provider};
+use super::TlsError;
 use crate::{
     Clock, JoinCertificates,
+    crypto::provider,
     encoding::to_hex,
     names::{parse_cluster_uri, server_name_of_any_member},
     x509::Facts,

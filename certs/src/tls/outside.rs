@@ -9,7 +9,7 @@ use std::{
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
-use super::web_provider;
+use crate::crypto::web_provider;
 
 /// The certificates that the system trusts, where distributions keep them.
 const ROOTS: [&str; 3] =

@@ -127,16 +127,16 @@ fn damage<T>(result: Result<T, TrustError>) -> String {
 fn a_newer_list_takes_the_place_of_the_one_before_and_says_who_is_out() {
     let ca = TestCa::new(1);
     let first = Trust::own(&sign(&list(1, vec![ca.entry(1, &[])]), &[&ca])).unwrap();
-    assert_eq!(first.judge(&peer(1, 7)), Verdict::Trusted);
+    assert_eq!(first.judge(&peer(1, 7)), TrustDecision::Trusted);
     let second = sign(&list(2, vec![ca.entry(2, &[7])]), &[&ca]);
     let second = first.succeed(&second).unwrap();
     assert_eq!((second.stamp().number, second.issuing()), (2, 1));
     assert_ne!(second.stamp().hash, first.stamp().hash);
-    assert_eq!(second.judge(&peer(1, 7)), Verdict::Revoked);
-    assert_eq!(second.judge(&peer(1, 8)), Verdict::Trusted);
+    assert_eq!(second.judge(&peer(1, 7)), TrustDecision::Revoked);
+    assert_eq!(second.judge(&peer(1, 8)), TrustDecision::Trusted);
     let third = TrustList { revoked_nodes: vec![PRESS], ..list(3, vec![ca.entry(2, &[7])]) };
     let third = second.succeed(&sign(&third, &[&ca])).unwrap();
-    assert_eq!(third.judge(&peer(1, 8)), Verdict::Revoked, "whatever certificate it shows");
+    assert_eq!(third.judge(&peer(1, 8)), TrustDecision::Revoked, "whatever certificate it shows");
 }
 
 fn api_key(id: u8, patterns: usize) -> ApiKey {
@@ -236,17 +236,21 @@ fn a_rotation_is_followed_step_by_step_and_not_when_all_of_it_was_missed() {
     let old = TestCa::new(1);
     let new = TestCa::new(2);
     let first = Trust::own(&sign(&list(1, vec![old.entry(1, &[])]), &[&old])).unwrap();
-    assert_eq!(first.judge(&peer(2, 1)), Verdict::Trusted, "the handshake has seen the old one vouch for it");
+    assert_eq!(
+        first.judge(&peer(2, 1)),
+        TrustDecision::Trusted,
+        "the handshake has seen the old one vouch for it"
+    );
     let both = sign(&list(2, vec![old.entry(1, &[]), new.entry(1, &[])]), &[&old, &new]);
     let during = first.succeed(&both).unwrap();
     assert_eq!(during.issuing(), 2);
-    assert_eq!(during.judge(&peer(1, 1)), Verdict::Trusted);
+    assert_eq!(during.judge(&peer(1, 1)), TrustDecision::Trusted);
     let after = sign(&list(3, vec![new.entry(1, &[])]), &[&new]);
     assert_eq!(first.succeed(&after).unwrap_err(), TrustError::NotSigned);
     let after = during.succeed(&after).unwrap();
-    assert_eq!(after.judge(&peer(1, 1)), Verdict::UnknownAuthority);
-    assert_eq!(after.judge(&peer(0, 1)), Verdict::UnknownAuthority);
-    assert_eq!(after.judge(&peer(2, 1)), Verdict::Trusted);
+    assert_eq!(after.judge(&peer(1, 1)), TrustDecision::UnknownAuthority);
+    assert_eq!(after.judge(&peer(0, 1)), TrustDecision::UnknownAuthority);
+    assert_eq!(after.judge(&peer(2, 1)), TrustDecision::Trusted);
 }
 
 #[test]
@@ -268,7 +272,7 @@ fn a_newer_list_that_forgets_a_revoked_node_does_not_let_it_back_in() {
     // Signed by a copy of the authority that was off when the node was revoked.
     let forgotten = sign(&list(6, vec![ca.entry(6, &[])]), &[&ca]);
     let next = trust.succeed(&forgotten).unwrap();
-    assert_eq!((next.stamp().number, next.judge(&peer(1, 7))), (6, Verdict::Revoked));
+    assert_eq!((next.stamp().number, next.judge(&peer(1, 7))), (6, TrustDecision::Revoked));
 }
 
 #[test]
@@ -304,11 +308,15 @@ fn whoever_a_stolen_authority_vouched_for_goes_with_it_whatever_he_calls_himself
         let cross = TestCa::params(CLUSTER, 2, true).signed_by(by.issuer.key(), &stolen.issuer).unwrap();
         vec![CertificateDer::from(leaf), CertificateDer::from(cross)]
     };
-    for (by, then) in [(&new, Verdict::Trusted), (&thief, Verdict::UnknownAuthority)] {
+    for (by, then) in [(&new, TrustDecision::Trusted), (&thief, TrustDecision::UnknownAuthority)] {
         let chain = shown(by);
         let peer = crate::peer_identity(&chain).unwrap();
         assert_eq!(peer.generation, 2);
-        assert_eq!(during.judge_shown(&peer, &chain), Verdict::Trusted, "for as long as the stolen one is");
+        assert_eq!(
+            during.judge_shown(&peer, &chain),
+            TrustDecision::Trusted,
+            "for as long as the stolen one is"
+        );
         assert_eq!(after.judge_shown(&peer, &chain), then);
     }
 }
@@ -385,7 +393,7 @@ fn authorities_alone_are_trusted_with_nothing_revoked_until_a_list_comes() {
     let trust = Trust::bare(vec![new.certificate.clone(), old.certificate.clone()]).unwrap();
     assert_eq!((trust.cluster(), trust.issuing(), trust.stamp()), (CLUSTER, 2, TrustStamp::default()));
     assert!(trust.signed().is_none());
-    assert_eq!(trust.judge(&peer(1, 7)), Verdict::Trusted);
+    assert_eq!(trust.judge(&peer(1, 7)), TrustDecision::Trusted);
     let pem = trust.authorities_pem();
     let again: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().unwrap();
     assert_eq!(again, [old.certificate.clone(), new.certificate]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_certs::{
-    Authority, AuthorityError, JoinRefusal, Lifetimes, Revoke, Subject, TokenState, Trust, Verdict,
+    Authority, AuthorityError, JoinRefusal, Lifetimes, Revoke, Subject, TokenState, Trust, TrustDecision,
     peer_identity, provider, server_name_of,
 };
 use lineside_wire::{Role, SignedTrust, TrustList};
@@ -76,7 +76,10 @@ fn members_of_both_generations_meet_while_a_rotation_runs() {
     // Both sign the list: who knows the old one only takes it, too.
     let before = Trust::own(old.trust.as_ref().unwrap()).unwrap();
     let after = before.succeed(&ca.authority.trust().unwrap()).unwrap();
-    assert_eq!((after.issuing(), after.judge(&peer_identity(&new_chain).unwrap())), (2, Verdict::Trusted));
+    assert_eq!(
+        (after.issuing(), after.judge(&peer_identity(&new_chain).unwrap())),
+        (2, TrustDecision::Trusted)
+    );
 }
 
 #[test]
@@ -124,7 +127,7 @@ fn a_rotation_is_over_when_it_is_finished_and_the_old_key_is_gone() {
     assert!(matches!(ca.authority.rotation_finish(ca.now), Err(AuthorityError::NotRotating(2))));
     assert!(!ca.file("ca-g1.key").exists());
     let after = overlap.succeed(&ca.authority.trust().unwrap()).unwrap();
-    assert_eq!(after.judge(&press), Verdict::Trusted);
+    assert_eq!(after.judge(&press), TrustDecision::Trusted);
     assert!(matches!(ca.join(&ask(&token, Role::Node, &request(&key()))), Err(JoinRefusal::Used)));
     let states: Vec<_> = ca.authority.tokens(ca.now).unwrap().iter().map(|row| row.state).collect();
     assert_eq!(states, [TokenState::Open, TokenState::Revoked]);
@@ -172,7 +175,7 @@ fn a_copy_that_a_rotation_left_behind_says_so_and_signs_nothing() {
     assert!(behind.authority.merge(&late.authority.trust().unwrap(), behind.now).unwrap());
     assert!(late.authority.merge(&behind.authority.trust().unwrap(), late.now).unwrap());
     let trust = Trust::own(&late.authority.trust().unwrap()).unwrap();
-    assert_eq!((trust.judge(&press), trust.issuing()), (Verdict::Revoked, 2));
+    assert_eq!((trust.judge(&press), trust.issuing()), (TrustDecision::Revoked, 2));
     assert!(late.authority.is_current());
 }
 

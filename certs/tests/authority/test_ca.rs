@@ -9,7 +9,7 @@ use std::{
 use lineside_certs::{
     Authority, JoinRefusal, PeerIdentity, Subject, TOKEN_LIFETIME, Token, TokenOrder, peer_identity,
 };
-use lineside_wire::{Enrolled, JoinParams, RenewParams, Role, SignedTrust, TrustList};
+use lineside_wire::{Enrolled, JoinParams, RenewParams, Role, SignedTrust, TrustList, wall_clock};
 use rcgen::{
     BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
@@ -30,7 +30,7 @@ pub(crate) struct TestCa {
 impl TestCa {
     pub(crate) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let now = SystemTime::now();
+        let now = wall_clock();
         let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
         Self { home, authority, now }
     }
@@ -117,7 +117,7 @@ pub(crate) fn greedy_request(key: &KeyPair, cluster: &str) -> Vec<u8> {
     }
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_after = (SystemTime::now() + Duration::from_secs(10 * 365 * 24 * 3600)).into();
+    params.not_after = (wall_clock() + Duration::from_secs(10 * 365 * 24 * 3600)).into();
     params.serialize_request(key).unwrap().der().to_vec()
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_certs::{AuthorityError, Revoke, Trust, TrustError, Verdict};
+use lineside_certs::{AuthorityError, Revoke, Trust, TrustDecision, TrustError};
 use lineside_wire::{NodeId, Role, SignedTrust};
 
 use super::test_ca::{TestCa, list};
@@ -28,12 +28,12 @@ fn there_is_a_list_from_the_beginning_and_each_revocation_makes_a_newer_one() {
     let press = ca.member(Role::Node, "press");
     let weld = ca.member(Role::Node, "weld");
     let first = trust(&ca);
-    assert_eq!((first.stamp().number, first.judge(&press)), (1, Verdict::Trusted));
+    assert_eq!((first.stamp().number, first.judge(&press)), (1, TrustDecision::Trusted));
 
     let ended = ca.authority.revoke(&Revoke::Serial(press.serial.to_uppercase()), ca.now).unwrap();
     assert_eq!(ended.iter().map(|row| &row.serial).collect::<Vec<_>>(), [&press.serial]);
     let second = first.succeed(&ca.authority.trust().unwrap()).unwrap();
-    assert_eq!((second.judge(&press), second.judge(&weld)), (Verdict::Revoked, Verdict::Trusted));
+    assert_eq!((second.judge(&press), second.judge(&weld)), (TrustDecision::Revoked, TrustDecision::Trusted));
     assert!(crl_has(&ca, 0, &press.serial) && !crl_has(&ca, 0, &weld.serial));
 
     let again = ca.member(Role::Node, "weld again");
@@ -41,7 +41,7 @@ fn there_is_a_list_from_the_beginning_and_each_revocation_makes_a_newer_one() {
     let ended = ca.authority.revoke(&Revoke::Node(again.node), ca.now).unwrap();
     assert_eq!(ended.len(), 2, "the certificate and its renewed form");
     let third = second.succeed(&ca.authority.trust().unwrap()).unwrap();
-    assert_eq!(third.judge(&super::test_ca::holder(&renewed)), Verdict::Revoked);
+    assert_eq!(third.judge(&super::test_ca::holder(&renewed)), TrustDecision::Revoked);
     assert!(matches!(third.succeed(&ca.authority.trust().unwrap()), Err(TrustError::SameNumber(3))));
     assert!(matches!(third.succeed(second.signed().unwrap()), Err(TrustError::Older { .. })));
     let events: Vec<_> = ca.diary().iter().map(|line| line["event"].to_string()).collect();
@@ -78,7 +78,7 @@ fn what_is_over_leaves_the_list_and_a_revoked_node_never_does() {
     ca.authority.revoke(&Revoke::Node(weld.node), ca.now).unwrap();
     assert!(number + 1 < ca.list().number);
     assert!(!crl_has(&ca, 0, &press.serial) && crl_has(&ca, 0, &weld.serial));
-    assert_eq!(trust(&ca).judge(&press), Verdict::Revoked);
+    assert_eq!(trust(&ca).judge(&press), TrustDecision::Revoked);
 }
 
 /// Lets each holder see what the other published, until neither has anything new to say.
@@ -107,7 +107,10 @@ fn two_holders_of_one_key_come_to_one_list() {
     assert_eq!(left.list().number, right.list().number);
     talk(&left, &right);
     for ca in [&left, &right] {
-        assert_eq!((trust(ca).judge(&press), trust(ca).judge(&weld)), (Verdict::Revoked, Verdict::Revoked));
+        assert_eq!(
+            (trust(ca).judge(&press), trust(ca).judge(&weld)),
+            (TrustDecision::Revoked, TrustDecision::Revoked)
+        );
         assert!(crl_has(ca, 0, &press.serial) && crl_has(ca, 0, &weld.serial));
     }
     // What one holder issued and the other one never saw.

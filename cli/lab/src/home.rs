@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, IDENTITY_DIRECTORY, Identity, Subject};
-use lineside_wire::{NodeId, Role};
+use lineside_wire::{NodeId, Role, wall_clock};
 use tempfile::TempDir;
 
 /// The program that calls.
@@ -113,7 +113,7 @@ impl Home {
         let directory =
             tempfile::Builder::new().prefix(&prefix).tempdir().context("no temporary directory")?;
         let mut home = Self { directory, plan, names: BTreeMap::new() };
-        let now = SystemTime::now();
+        let now = wall_clock();
         let authority = Authority::create(&home.path().join(AUTHORITY_DIRECTORY), plan.cluster, now)?;
         for Member { name, role } in plan.members {
             let node = issue(&authority, *role, name, &home.data(name).join(IDENTITY_DIRECTORY), now)?;

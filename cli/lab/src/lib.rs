@@ -23,10 +23,11 @@ mod process;
 mod question;
 pub mod relay;
 mod stage;
-mod stop;
 pub mod torture;
 pub mod trays;
 mod usage;
+
+pub use lineside_member::Stop;
 
 pub use cluster::{LocalCluster, Start, serving};
 pub use error::LabError;
@@ -34,5 +35,4 @@ pub use home::{Home, Member, Model, Plan};
 pub use http::{Body, Http, HttpAnswer, header};
 pub use process::{LOOK_EVERY, Process, command};
 pub use stage::{Programs, Progress, Stage, broken_off, run};
-pub use stop::Stop;
 pub use usage::Usage;

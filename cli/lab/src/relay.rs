@@ -7,7 +7,7 @@
 //! and not its own. To cut a member off altogether, put a relay before each, and say [`Relay::weather_of`] at the others.
 
 mod driver;
-mod weather;
+mod link_faults;
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,7 @@ use std::{
 
 use tokio::{net::UdpSocket, task::JoinSet};
 
-pub use weather::Weather;
+pub use link_faults::LinkFaults;
 
 /// Senders that have a weather of their own: the members of a test.
 const OWN_WEATHERS_MAX: usize = 256;
@@ -54,9 +54,9 @@ struct Shared(Mutex<Orders>);
 #[derive(Debug, Default)]
 struct Orders {
     member: Option<SocketAddr>,
-    towards: Weather,
-    back: Weather,
-    of_senders: HashMap<SocketAddr, (Weather, Weather)>,
+    towards: LinkFaults,
+    back: LinkFaults,
+    of_senders: HashMap<SocketAddr, (LinkFaults, LinkFaults)>,
     counts: Counts,
 }
 
@@ -92,16 +92,16 @@ impl Relay {
     }
 
     /// The weather towards the member, and back from it. Packets that are under way keep the weather that they met.
-    pub fn weather(&self, towards: Weather, back: Weather) {
+    pub fn link_faults(&self, towards: LinkFaults, back: LinkFaults) {
         let mut orders = self.shared.lock();
         (orders.towards, orders.back) = (towards, back);
     }
 
     /// More weather for what comes from one sender, and for what goes back to it: its own link. Fair on both sides
     /// takes it away.
-    pub fn weather_of(&self, sender: SocketAddr, towards: Weather, back: Weather) {
+    pub fn weather_of(&self, sender: SocketAddr, towards: LinkFaults, back: LinkFaults) {
         let mut orders = self.shared.lock();
-        if (towards, back) == (Weather::FAIR, Weather::FAIR) {
+        if (towards, back) == (LinkFaults::FAIR, LinkFaults::FAIR) {
             orders.of_senders.remove(&sender);
         } else if orders.of_senders.len() < OWN_WEATHERS_MAX {
             orders.of_senders.insert(sender, (towards, back));

@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
-use lineside_wire::{CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, method};
+use lineside_wire::{CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, Task, method};
 use tokio::time::Instant;
 
 use super::connect::{ConnectArgs, label, not_answered};
@@ -209,7 +209,7 @@ fn show(roster: &Roster, answer: &Answer, took: Duration, kind: Option<FileKind>
     let row = roster.rows().iter().find(|row| row.node == answer.node);
     let node = row.map_or_else(|| answer.node.short(), |row| label(roster.rows(), row));
     let prediction =
-        kind.filter(|kind| *kind != FileKind::Embed).map(|_| prediction::read(answer)).transpose()?;
+        kind.filter(|kind| kind.0.task == Task::Predict).map(|_| prediction::read(answer)).transpose()?;
     output::note_if_unoptimised();
     match format {
         Format::Json => output::json(&outputs::json(answer, prediction, &node, took))?,

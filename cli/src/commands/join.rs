@@ -75,12 +75,14 @@ fn of_line(words: &[String]) -> Result<Token, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::wall_clock;
+
     use super::*;
 
     #[test]
     fn the_whole_line_is_taken_as_well_as_its_token() {
         let authority = tempfile::tempdir().unwrap();
-        let now = std::time::SystemTime::now();
+        let now = wall_clock();
         let authority = lineside_certs::Authority::create(&authority.path().join("ca"), "line", now).unwrap();
         let lifetime = lineside_certs::TOKEN_LIFETIME;
         let order = lineside_certs::TokenOrder { role: Role::Node, name: None, lifetime };

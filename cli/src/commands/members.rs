@@ -2,14 +2,14 @@
 
 use std::{
     io::{self, IsTerminal as _},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::Context as _;
 use clap::Args;
 use futures_util::StreamExt as _;
 use lineside_client::{Client, Standing};
-use lineside_wire::{MemberRow, MembersResult, ModelState};
+use lineside_wire::{MemberRow, MembersResult, ModelState, wall_clock};
 
 use super::connect::{ConnectArgs, label, members};
 use crate::{
@@ -88,7 +88,7 @@ async fn follow(client: &Client, output: Format) -> Outcome {
 
 /// Seconds since 1970.
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 fn table(list: &MembersResult, now: u64) -> Table {

@@ -2,15 +2,11 @@
 
 mod keys;
 
-use std::{
-    fmt::Write as _,
-    net::SocketAddr,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fmt::Write as _, net::SocketAddr, time::UNIX_EPOCH};
 
 use clap::Args;
 use lineside_client::{ClusterDiagnostic, IntendedReasons, Roster, Standing};
-use lineside_wire::{ClusterStatus, MemberRow, MembersResult};
+use lineside_wire::{ClusterStatus, MemberRow, MembersResult, wall_clock};
 use serde::Serialize;
 
 use super::{
@@ -43,7 +39,7 @@ impl StatusArgs {
         let output = self.format.output;
         self.connect.run(async move |client| {
             let list = members(client).await?;
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+            let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
             let mut status = Status::of(list, now);
             status.notes.extend(keys::ending(client.credentials().identity().trust().keys(), now));
             match output {

@@ -2,11 +2,13 @@
 
 mod architecture;
 mod blocks;
+mod layers;
 mod links;
 mod names;
 mod pages;
 mod references;
 mod shell;
+mod source;
 
 use blocks::{Block, Shown, blocks};
 use pages::Page;

@@ -30,19 +30,19 @@ fn load(running: u32) -> LoadReport {
 }
 
 /// A balancer, its candidates and a clock.
-struct Floor {
+struct Fixture {
     balancer: Balancer,
     nodes: Vec<Candidate>,
     now: Instant,
 }
 
-impl Floor {
+impl Fixture {
     fn new(nodes: impl IntoIterator<Item = Candidate>) -> Self {
         let now = tokio::time::Instant::now().into_std();
         let balancer = Balancer::new(Balancing::default(), &mut StdRng::seed_from_u64(7), now);
-        let floor = Self { balancer, nodes: nodes.into_iter().collect(), now };
-        floor.balancer.update(floor.nodes.clone(), now);
-        floor
+        let fixture = Self { balancer, nodes: nodes.into_iter().collect(), now };
+        fixture.balancer.update(fixture.nodes.clone(), now);
+        fixture
     }
 
     fn with(names: impl IntoIterator<Item = &'static str>) -> Self {
@@ -119,138 +119,138 @@ fn name(lease: &Lease) -> String {
 
 #[test]
 fn the_node_with_the_fewest_calls_gets_the_next() {
-    let floor = Floor::with(["press", "weld"]);
-    let first = floor.lease();
-    let second = floor.lease();
+    let fixture = Fixture::with(["press", "weld"]);
+    let first = fixture.lease();
+    let second = fixture.lease();
     assert_ne!(first.node(), second.node());
     let freed = first.node();
-    floor.answer(first);
-    assert_eq!(floor.lease().node(), freed);
+    fixture.answer(first);
+    assert_eq!(fixture.lease().node(), freed);
 }
 
 #[test]
 fn on_a_tie_the_node_that_waited_longest_gets_the_call() {
-    let floor = Floor::with(["glue", "press", "weld"]);
-    assert_eq!(floor.send(6), ["glue", "press", "weld", "glue", "press", "weld"]);
+    let fixture = Fixture::with(["glue", "press", "weld"]);
+    assert_eq!(fixture.send(6), ["glue", "press", "weld", "glue", "press", "weld"]);
 }
 
 #[test]
 fn a_node_with_more_slots_carries_more_calls() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.change("weld", |node| node.slots = 3);
-    let leases: Vec<_> = (0..40).map(|_| floor.lease()).collect();
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.change("weld", |node| node.slots = 3);
+    let leases: Vec<_> = (0..40).map(|_| fixture.lease()).collect();
     let share = leases.iter().filter(|lease| name(lease) == "weld").count();
     assert!((29..=31).contains(&share), "weld has {share} of 40 calls");
 }
 
 #[test]
 fn what_others_send_to_a_node_counts_too() {
-    let floor = Floor::with(["press", "weld"]);
-    let lease = floor.lease_of("press");
-    floor.report(lease, answered(load(2)));
-    let leases: Vec<_> = (0..4).map(|_| floor.lease()).collect();
+    let fixture = Fixture::with(["press", "weld"]);
+    let lease = fixture.lease_of("press");
+    fixture.report(lease, answered(load(2)));
+    let leases: Vec<_> = (0..4).map(|_| fixture.lease()).collect();
     let names: Vec<_> = leases.iter().map(name).collect();
     assert_eq!(names, ["weld", "weld", "press", "weld"]);
 }
 
 #[test]
 fn own_calls_are_not_counted_twice() {
-    let floor = Floor::with(["press", "weld"]);
-    let kept = floor.lease_of("press");
-    let ended = floor.lease_of("press");
+    let fixture = Fixture::with(["press", "weld"]);
+    let kept = fixture.lease_of("press");
+    let ended = fixture.lease_of("press");
     // The node runs our own other call: nothing of it is foreign.
-    floor.report(ended, answered(load(1)));
+    fixture.report(ended, answered(load(1)));
     drop(kept);
-    let other = floor.lease_of("weld");
-    assert_eq!(name(&floor.lease()), "press");
+    let other = fixture.lease_of("weld");
+    assert_eq!(name(&fixture.lease()), "press");
     drop(other);
 }
 
 #[test]
 fn what_a_node_said_long_ago_gives_way_to_gossip() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let lease = floor.lease_of("press");
-    floor.report(lease, answered(load(50)));
-    assert_eq!(floor.send(3), ["weld"; 3]);
-    floor.pass(Duration::from_secs(3));
-    assert!(floor.send(2).contains(&"press".to_owned()));
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let lease = fixture.lease_of("press");
+    fixture.report(lease, answered(load(50)));
+    assert_eq!(fixture.send(3), ["weld"; 3]);
+    fixture.pass(Duration::from_secs(3));
+    assert!(fixture.send(2).contains(&"press".to_owned()));
 }
 
 #[test]
 fn a_node_that_never_said_anything_is_the_last_choice() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.change("press", |node| node.load = None);
-    let leases: Vec<_> = (0..10).map(|_| floor.lease()).collect();
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.change("press", |node| node.load = None);
+    let leases: Vec<_> = (0..10).map(|_| fixture.lease()).collect();
     assert!(leases.iter().all(|lease| name(lease) == "weld"));
-    let lease = floor.try_lease(&["weld"]).unwrap();
-    floor.answer(lease);
-    assert_eq!(name(&floor.lease()), "press");
+    let lease = fixture.try_lease(&["weld"]).unwrap();
+    fixture.answer(lease);
+    assert_eq!(name(&fixture.lease()), "press");
 }
 
 #[test]
 fn a_suspect_is_the_last_choice_and_the_dead_and_the_leaving_are_none() {
-    let mut floor = Floor::with(["glue", "press", "weld"]);
-    floor.change("glue", |node| node.standing = Standing::Suspect);
-    floor.change("press", |node| node.draining = true);
-    assert_eq!(floor.send(3), ["weld"; 3]);
-    assert_eq!(name(&floor.try_lease(&["weld"]).unwrap()), "glue");
-    floor.change("glue", |node| node.standing = Standing::Down);
-    assert_eq!(floor.try_lease(&["weld"]).unwrap_err(), NoLease::Exhausted);
+    let mut fixture = Fixture::with(["glue", "press", "weld"]);
+    fixture.change("glue", |node| node.standing = Standing::Suspect);
+    fixture.change("press", |node| node.draining = true);
+    assert_eq!(fixture.send(3), ["weld"; 3]);
+    assert_eq!(name(&fixture.try_lease(&["weld"]).unwrap()), "glue");
+    fixture.change("glue", |node| node.standing = Standing::Down);
+    assert_eq!(fixture.try_lease(&["weld"]).unwrap_err(), NoLease::Exhausted);
 }
 
 #[test]
 fn a_lost_node_is_ejected_and_shows_with_one_call_that_it_is_back() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    assert_eq!(floor.send(4), ["weld"; 4]);
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    assert_eq!(fixture.send(4), ["weld"; 4]);
 
-    floor.pass(Duration::from_millis(2_500));
-    let probe = floor.lease();
+    fixture.pass(Duration::from_millis(2_500));
+    let probe = fixture.lease();
     assert_eq!(name(&probe), "press");
-    assert_eq!(floor.send(4), ["weld"; 4]);
+    assert_eq!(fixture.send(4), ["weld"; 4]);
 
-    floor.answer(probe);
-    floor.pass(Duration::from_secs(10));
-    assert!(floor.send(2).contains(&"press".to_owned()));
+    fixture.answer(probe);
+    fixture.pass(Duration::from_secs(10));
+    assert!(fixture.send(2).contains(&"press".to_owned()));
 }
 
 #[test]
 fn a_cancelled_probe_leaves_the_place_for_the_next() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    floor.pass(Duration::from_secs(3));
-    drop(floor.lease_of("press"));
-    assert_eq!(name(&floor.lease_of("press")), "press");
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    fixture.pass(Duration::from_secs(3));
+    drop(fixture.lease_of("press"));
+    assert_eq!(name(&fixture.lease_of("press")), "press");
 }
 
 #[test]
 fn each_failure_ejects_for_twice_as_long_up_to_a_minute() {
-    let mut floor = Floor::with(["press", "weld"]);
+    let mut fixture = Fixture::with(["press", "weld"]);
     for seconds in [2_u64, 4, 8, 16, 32, 60, 60] {
-        floor.lose("press");
-        let time = floor.ejected_for("press").unwrap();
+        fixture.lose("press");
+        let time = fixture.ejected_for("press").unwrap();
         let wanted = Duration::from_secs(seconds);
         let bounds = wanted.mul_f64(0.79)..=wanted.mul_f64(1.21).min(Duration::from_secs(60));
         assert!(bounds.contains(&time), "{time:?} instead of about {wanted:?}");
-        floor.pass(time);
+        fixture.pass(time);
     }
 }
 
 #[test]
 fn calls_that_break_together_count_as_one_failure() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let leases: Vec<_> = (0..64).map(|_| floor.lease_of("press")).collect();
-    floor.pass(Duration::from_millis(5));
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let leases: Vec<_> = (0..64).map(|_| fixture.lease_of("press")).collect();
+    fixture.pass(Duration::from_millis(5));
     for lease in leases {
-        floor.report(lease, Outcome::Failed);
-        floor.pass(Duration::from_micros(20));
+        fixture.report(lease, Outcome::Failed);
+        fixture.pass(Duration::from_micros(20));
     }
-    assert!(floor.ejected_for("press").unwrap() < Duration::from_secs(3));
+    assert!(fixture.ejected_for("press").unwrap() < Duration::from_secs(3));
 }
 
 #[test]
 fn a_node_that_is_alone_gets_calls_although_it_is_ejected() {
-    let mut alone = Floor::with(["press"]);
+    let mut alone = Fixture::with(["press"]);
     for _ in 0..5 {
         alone.lose("press");
         assert_eq!(name(&alone.lease()), "press");
@@ -259,153 +259,153 @@ fn a_node_that_is_alone_gets_calls_although_it_is_ejected() {
 
 #[test]
 fn when_all_are_ejected_the_one_that_returns_first_is_asked() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    floor.pass(Duration::from_millis(900));
-    let lease = floor.try_lease(&["press"]).unwrap();
-    floor.pass(Duration::from_millis(1));
-    floor.report(lease, Outcome::Failed);
-    assert_eq!(name(&floor.lease()), "press");
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    fixture.pass(Duration::from_millis(900));
+    let lease = fixture.try_lease(&["press"]).unwrap();
+    fixture.pass(Duration::from_millis(1));
+    fixture.report(lease, Outcome::Failed);
+    assert_eq!(name(&fixture.lease()), "press");
 }
 
 #[test]
 fn an_ejected_node_is_not_asked_only_because_the_others_are_busy() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    assert_eq!(floor.try_lease(&["weld"]).unwrap_err(), NoLease::Exhausted);
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    assert_eq!(fixture.try_lease(&["weld"]).unwrap_err(), NoLease::Exhausted);
 }
 
 #[test]
 fn a_busy_node_is_not_blamed_but_asked_last_for_a_while() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let lease = floor.lease_of("press");
-    floor.report(lease, Outcome::Full { load: None, retry_after: Some(Duration::from_millis(300)) });
-    let leases: Vec<_> = (0..5).map(|_| floor.lease()).collect();
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let lease = fixture.lease_of("press");
+    fixture.report(lease, Outcome::Full { load: None, retry_after: Some(Duration::from_millis(300)) });
+    let leases: Vec<_> = (0..5).map(|_| fixture.lease()).collect();
     assert!(leases.iter().all(|lease| name(lease) == "weld"));
-    assert_eq!(floor.ejected_for("press"), None);
-    assert_eq!(floor.balancer.statistics(floor.now)[&id("press")].failures, 0);
-    floor.pass(Duration::from_millis(301));
-    assert_eq!(name(&floor.lease()), "press");
+    assert_eq!(fixture.ejected_for("press"), None);
+    assert_eq!(fixture.balancer.statistics(fixture.now)[&id("press")].failures, 0);
+    fixture.pass(Duration::from_millis(301));
+    assert_eq!(name(&fixture.lease()), "press");
 }
 
 #[test]
 fn a_node_that_falls_silent_counts_as_full_and_never_as_empty() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let stuck = floor.lease_of("press");
-    floor.pass(Duration::from_secs(1));
-    floor.report(stuck, Outcome::Late);
-    let leases: Vec<_> = (0..5).map(|_| floor.lease()).collect();
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let stuck = fixture.lease_of("press");
+    fixture.pass(Duration::from_secs(1));
+    fixture.report(stuck, Outcome::Late);
+    let leases: Vec<_> = (0..5).map(|_| fixture.lease()).collect();
     assert!(leases.iter().all(|lease| name(lease) == "weld"));
 }
 
 #[test]
 fn an_impatient_caller_does_not_spoil_a_nodes_name() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let impatient = floor.lease_of("press");
-    floor.pass(Duration::from_millis(2));
-    floor.report(impatient, Outcome::Late);
-    assert!(floor.send(2).contains(&"press".to_owned()));
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let impatient = fixture.lease_of("press");
+    fixture.pass(Duration::from_millis(2));
+    fixture.report(impatient, Outcome::Late);
+    assert!(fixture.send(2).contains(&"press".to_owned()));
 }
 
 #[test]
 fn a_node_that_restarted_is_tried_at_once() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    floor.pass(Duration::from_millis(600));
-    assert_eq!(floor.send(2), ["weld"; 2]);
-    floor.change("press", |node| node.epoch = 2);
-    let probe = floor.lease();
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    fixture.pass(Duration::from_millis(600));
+    assert_eq!(fixture.send(2), ["weld"; 2]);
+    fixture.change("press", |node| node.epoch = 2);
+    let probe = fixture.lease();
     assert_eq!(name(&probe), "press");
-    assert_eq!(name(&floor.lease()), "weld");
+    assert_eq!(name(&fixture.lease()), "weld");
 }
 
 #[test]
 fn a_leaving_node_gets_no_further_call_and_no_blame() {
-    let floor = Floor::with(["press", "weld"]);
-    let lease = floor.lease_of("press");
-    floor.report(lease, Outcome::Leaving);
-    assert_eq!(floor.send(3), ["weld"; 3]);
-    assert_eq!(floor.balancer.statistics(floor.now)[&id("press")].failures, 0);
+    let fixture = Fixture::with(["press", "weld"]);
+    let lease = fixture.lease_of("press");
+    fixture.report(lease, Outcome::Leaving);
+    assert_eq!(fixture.send(3), ["weld"; 3]);
+    assert_eq!(fixture.balancer.statistics(fixture.now)[&id("press")].failures, 0);
 }
 
 #[test]
 fn unknown_models_are_told_from_models_that_cannot_serve_now() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let lease = |floor: &Floor, model: &str, version| {
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let lease = |fixture: &Fixture, model: &str, version| {
         let wanted: ModelName = model.parse().unwrap();
-        floor.balancer.lease(Wanted::Model(&wanted, version), &[], floor.now).map(drop)
+        fixture.balancer.lease(Wanted::Model(&wanted, version), &[], fixture.now).map(drop)
     };
-    assert_eq!(lease(&floor, "subtract", None), Err(NoLease::Unknown));
-    assert_eq!(lease(&floor, "add", Some(ModelVersion(2))), Err(NoLease::UnknownVersion));
-    assert_eq!(lease(&floor, "add", Some(ModelVersion(1))), Ok(()));
-    floor.change("press", |node| node.standing = Standing::Down);
-    floor.change("weld", |node| {
+    assert_eq!(lease(&fixture, "subtract", None), Err(NoLease::Unknown));
+    assert_eq!(lease(&fixture, "add", Some(ModelVersion(2))), Err(NoLease::UnknownVersion));
+    assert_eq!(lease(&fixture, "add", Some(ModelVersion(1))), Ok(()));
+    fixture.change("press", |node| node.standing = Standing::Down);
+    fixture.change("weld", |node| {
         let Serves::Models(models) = &mut node.serves else { unreachable!() };
         models[0].state = ModelState::Loading;
     });
     let reason = "press is down, LOADING on weld".to_owned();
-    assert_eq!(lease(&floor, "add", None), Err(NoLease::NotServing { reason }));
+    assert_eq!(lease(&fixture, "add", None), Err(NoLease::NotServing { reason }));
 }
 
 #[test]
 fn a_text_with_a_schema_goes_only_to_nodes_that_keep_to_it() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let lease = |floor: &Floor, tried: &[NodeId]| {
-        let lease = floor.balancer.lease(Wanted::ModelWithSchema(&add(), None), tried, floor.now);
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let lease = |fixture: &Fixture, tried: &[NodeId]| {
+        let lease = fixture.balancer.lease(Wanted::ModelWithSchema(&add(), None), tried, fixture.now);
         lease.map(|lease| name(&lease))
     };
     let reason =
         "press runs a release without structured output, weld runs a release without structured output";
-    assert_eq!(lease(&floor, &[]), Err(NoLease::NotServing { reason: reason.to_owned() }));
-    floor.change("weld", |node| {
+    assert_eq!(lease(&fixture, &[]), Err(NoLease::NotServing { reason: reason.to_owned() }));
+    fixture.change("weld", |node| {
         let Serves::Models(models) = &mut node.serves else { unreachable!() };
         models[0].keeps_schemas = true;
     });
-    assert_eq!([lease(&floor, &[]), lease(&floor, &[])], [Ok("weld".into()), Ok("weld".into())]);
-    assert!(floor.balancer.passes_over_schemas(id("press"), &add(), None));
-    assert!(!floor.balancer.passes_over_schemas(id("weld"), &add(), None));
-    assert_eq!(lease(&floor, &[id("weld")]), Err(NoLease::Exhausted));
+    assert_eq!([lease(&fixture, &[]), lease(&fixture, &[])], [Ok("weld".into()), Ok("weld".into())]);
+    assert!(fixture.balancer.passes_over_schemas(id("press"), &add(), None));
+    assert!(!fixture.balancer.passes_over_schemas(id("weld"), &add(), None));
+    assert_eq!(lease(&fixture, &[id("weld")]), Err(NoLease::Exhausted));
 }
 
 #[test]
 fn a_node_that_loads_on_demand_is_asked_where_nobody_else_has_room() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.change("weld", |node| {
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.change("weld", |node| {
         let Serves::Models(models) = &mut node.serves else { unreachable!() };
         (models[0].state, models[0].on_demand) = (ModelState::Unavailable, true);
     });
-    assert_eq!(floor.send(3), ["press"; 3], "whoever has loaded it comes first, however busy");
-    assert_eq!(name(&floor.try_lease(&["press"]).unwrap()), "weld");
-    floor.change("press", |node| node.standing = Standing::Down);
-    assert_eq!(floor.send(1), ["weld"]);
+    assert_eq!(fixture.send(3), ["press"; 3], "whoever has loaded it comes first, however busy");
+    assert_eq!(name(&fixture.try_lease(&["press"]).unwrap()), "weld");
+    fixture.change("press", |node| node.standing = Standing::Down);
+    assert_eq!(fixture.send(1), ["weld"]);
 }
 
 #[test]
 fn a_gateway_takes_calls_for_any_model() {
-    let floor = Floor::new([Candidate { serves: Serves::Anything, ..node("gate") }]);
+    let fixture = Fixture::new([Candidate { serves: Serves::Anything, ..node("gate") }]);
     let wanted: ModelName = "whatever".parse().unwrap();
-    assert!(floor.balancer.lease(Wanted::Model(&wanted, None), &[], floor.now).is_ok());
+    assert!(fixture.balancer.lease(Wanted::Model(&wanted, None), &[], fixture.now).is_ok());
 }
 
 #[test]
 fn a_nodes_counters_survive_an_update_and_its_leases_survive_its_leaving() {
-    let mut floor = Floor::with(["press", "weld"]);
-    let lease = floor.lease_of("press");
-    floor.change("weld", |node| node.slots = 2);
-    assert_eq!(floor.in_flight(), 1);
-    floor.nodes.retain(|node| &*node.name == "weld");
-    floor.balancer.update(floor.nodes.clone(), floor.now);
-    floor.answer(lease);
-    assert_eq!(floor.in_flight(), 0);
+    let mut fixture = Fixture::with(["press", "weld"]);
+    let lease = fixture.lease_of("press");
+    fixture.change("weld", |node| node.slots = 2);
+    assert_eq!(fixture.in_flight(), 1);
+    fixture.nodes.retain(|node| &*node.name == "weld");
+    fixture.balancer.update(fixture.nodes.clone(), fixture.now);
+    fixture.answer(lease);
+    assert_eq!(fixture.in_flight(), 0);
 }
 
 #[test]
 fn threads_that_lease_at_once_send_one_probe_only() {
-    let mut floor = Floor::with(["press", "weld"]);
-    floor.lose("press");
-    floor.pass(Duration::from_secs(3));
+    let mut fixture = Fixture::with(["press", "weld"]);
+    fixture.lose("press");
+    fixture.pass(Duration::from_secs(3));
     let leases: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..8).map(|_| scope.spawn(|| floor.lease())).collect();
+        let threads: Vec<_> = (0..8).map(|_| scope.spawn(|| fixture.lease())).collect();
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
     assert_eq!(leases.iter().filter(|lease| name(lease) == "press").count(), 1);
@@ -413,18 +413,18 @@ fn threads_that_lease_at_once_send_one_probe_only() {
 
 #[test]
 fn threads_that_call_and_fail_at_once_leave_nothing_in_flight() {
-    let floor = Floor::with(["glue", "press", "weld"]);
+    let fixture = Fixture::with(["glue", "press", "weld"]);
     let work = |thread: u64| {
         for call in 0..2_000 {
-            let now = floor.now + Duration::from_millis(call * 3);
-            let lease = floor.balancer.lease(Wanted::Model(&add(), None), &[], now).unwrap();
+            let now = fixture.now + Duration::from_millis(call * 3);
+            let lease = fixture.balancer.lease(Wanted::Model(&add(), None), &[], now).unwrap();
             match (call + thread) % 7 {
                 0 => drop(lease),
-                1 => floor.balancer.report(lease, Outcome::Failed, now),
-                _ => floor.balancer.report(lease, answered(load(1)), now),
+                1 => fixture.balancer.report(lease, Outcome::Failed, now),
+                _ => fixture.balancer.report(lease, answered(load(1)), now),
             }
         }
     };
     std::thread::scope(|scope| (0..4).for_each(|thread| drop(scope.spawn(move || work(thread)))));
-    assert_eq!(floor.in_flight(), 0);
+    assert_eq!(fixture.in_flight(), 0);
 }

@@ -128,7 +128,7 @@ impl EnrolFailure {
 
 /// What follows a try that brought no certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum NextStep {
     /// The next address; the token was not used here.
     Elsewhere,
     /// The next address; the token may have been used here.
@@ -139,7 +139,7 @@ pub(super) enum Verdict {
     Refused(TokenFate),
 }
 
-impl Verdict {
+impl NextStep {
     pub(super) fn of(error: &JoinError) -> Self {
         match error {
             JoinError::WrongAuthority { .. }
@@ -181,21 +181,21 @@ mod tests {
     fn only_a_refusal_of_the_authority_itself_ends_the_round() {
         let expected = Fingerprint([1; 32]);
         let other = JoinError::WrongAuthority { address: address(), expected, found: None };
-        assert_eq!(Verdict::of(&other), Verdict::Elsewhere);
-        assert_eq!(Verdict::of(&JoinError::NotAHolder { address: address() }), Verdict::Elsewhere);
+        assert_eq!(NextStep::of(&other), NextStep::Elsewhere);
+        assert_eq!(NextStep::of(&JoinError::NotAHolder { address: address() }), NextStep::Elsewhere);
         let wait = Duration::from_secs(3);
         let busy = JoinError::RateLimited { address: address(), retry_after: wait };
-        assert_eq!(Verdict::of(&busy), Verdict::Again(wait));
+        assert_eq!(NextStep::of(&busy), NextStep::Again(wait));
         let denied = refused(FaultCode::PermissionDenied);
-        assert_eq!(Verdict::of(&denied), Verdict::Refused(TokenFate::Spent));
-        assert!(matches!(Verdict::of(&refused(FaultCode::InvalidParams)), Verdict::Refused(_)));
+        assert_eq!(NextStep::of(&denied), NextStep::Refused(TokenFate::Spent));
+        assert!(matches!(NextStep::of(&refused(FaultCode::InvalidParams)), NextStep::Refused(_)));
     }
 
     #[test]
     fn a_request_that_may_have_arrived_leaves_the_token_in_doubt() {
         let silent = |sent| JoinError::Timeout { address: address(), within: Duration::from_secs(5), sent };
-        assert_eq!(Verdict::of(&silent(true)), Verdict::MaybeUsed);
-        assert_eq!(Verdict::of(&silent(false)), Verdict::Elsewhere);
+        assert_eq!(NextStep::of(&silent(true)), NextStep::MaybeUsed);
+        assert_eq!(NextStep::of(&silent(false)), NextStep::Elsewhere);
     }
 
     #[test]

@@ -98,10 +98,10 @@ fn next_of(key: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, SystemTime};
+    use std::time::Duration;
 
     use lineside_certs::{Authority, Subject};
-    use lineside_wire::Role;
+    use lineside_wire::{Role, wall_clock};
 
     use super::*;
 
@@ -114,13 +114,13 @@ mod tests {
     impl TestCa {
         fn new() -> Self {
             let home = tempfile::tempdir().unwrap();
-            let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
+            let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
             Self { home, authority, subject: Subject::new(Role::Client, "camera-4") }
         }
 
         fn issue(&self, days_ago: u64) -> Issued {
             let ago = Duration::from_secs(days_ago * 24 * 3600);
-            self.authority.issue(&self.subject, SystemTime::now() - ago).unwrap()
+            self.authority.issue(&self.subject, wall_clock() - ago).unwrap()
         }
 
         fn files(&self) -> (PathBuf, PathBuf) {
@@ -178,7 +178,7 @@ mod tests {
         let present = ca.issue(0);
         ca.write(&present);
         let other = Subject::new(Role::Client, "camera-5");
-        let other = ca.authority.issue(&other, SystemTime::now()).unwrap();
+        let other = ca.authority.issue(&other, wall_clock()).unwrap();
         assert!(matches!(store_renewed(&certificate, &key, &other), Err(IdentityError::OtherMember(_))));
         assert_eq!(load(&certificate, &key).unwrap().holder().serial, serial(&present));
 

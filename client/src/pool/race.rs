@@ -308,7 +308,7 @@ impl<'a, T: Transport> Race<'a, T> {
         Step::Wait
     }
 
-    /// Gives up tries that were not sent.
+    /// Cancels unsent attempts.
     fn leave(&mut self, field: &mut Field<'_>) {
         while let Some(runner) = field.pop() {
             let Runner { lease, begun, .. } = *runner;

@@ -185,7 +185,7 @@ fn sum(node: NodeId) -> Reply {
     Reply { result: result.into(), payload: Bytes::new(), report: Some(report) }
 }
 
-struct Floor {
+struct Fixture {
     pool: Arc<Pool<Arc<Network>>>,
     network: Arc<Network>,
 }
@@ -196,7 +196,7 @@ fn candidate(name: &str) -> Candidate {
 
 const QUICK: Manner = Manner::Works(Duration::from_millis(5));
 
-impl Floor {
+impl Fixture {
     /// Nodes in the order in which they are asked while they have nothing to do.
     fn with<const N: usize>(nodes: [(&str, Manner); N]) -> Self {
         let now = Instant::now().into_std();
@@ -267,12 +267,12 @@ fn of_session(order: &[&str]) -> InferCall {
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_says_who_gave_it_and_frees_the_place() {
-    let floor = Floor::with([("press", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture = Fixture::with([("press", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("press"), 1));
     assert_eq!(reply.result.version, ModelVersion(1));
-    assert_eq!(floor.in_flight(), 0);
-    let statistics = floor.pool.balancer().statistics(Instant::now().into_std());
+    assert_eq!(fixture.in_flight(), 0);
+    let statistics = fixture.pool.balancer().statistics(Instant::now().into_std());
     let press = statistics[&id("press")];
     assert_eq!((press.calls, press.failures), (1, 0));
     assert!(Duration::from_millis(5) <= press.p95.unwrap());
@@ -280,89 +280,89 @@ async fn an_answer_says_who_gave_it_and_frees_the_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_node_passes_the_call_on_and_is_not_blamed() {
-    let floor = Floor::with([("press", Manner::Fails(FaultCode::Busy)), ("weld", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture = Fixture::with([("press", Manner::Fails(FaultCode::Busy)), ("weld", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
-    assert_eq!(floor.asked(), [id("press"), id("weld")]);
-    assert_eq!(floor.contexts().iter().map(|c| c.attempt).collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(fixture.asked(), [id("press"), id("weld")]);
+    assert_eq!(fixture.contexts().iter().map(|c| c.attempt).collect::<Vec<_>>(), [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_outlives_the_node_that_held_it() {
-    let floor = Floor::with([("press", Manner::Breaks(Duration::from_secs(2))), ("weld", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture = Fixture::with([("press", Manner::Breaks(Duration::from_secs(2))), ("weld", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
-    assert_eq!(floor.in_flight(), 0);
+    assert_eq!(fixture.in_flight(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_cannot_be_reached_are_passed_over_as_far_as_the_setting_allows() {
     let away = Manner::Away;
     let cluster = [("a", away), ("b", away), ("c", away), ("d", away), ("weld", QUICK)];
-    let floor = Floor::with(cluster);
-    let error = floor.send().await.unwrap_err();
+    let fixture = Fixture::with(cluster);
+    let error = fixture.send().await.unwrap_err();
     assert!(matches!(error, CallError::NoNode { .. }), "{error:?}");
     // Three are ejected now.
-    assert_eq!(floor.send().await.unwrap().report.attempts, 2);
-    assert_eq!(floor.send().await.unwrap().report.attempts, 1);
+    assert_eq!(fixture.send().await.unwrap().report.attempts, 2);
+    assert_eq!(fixture.send().await.unwrap().report.attempts, 1);
 
-    let mut floor = Floor::with(cluster);
-    floor.set_attempts_max(5);
-    assert_eq!(floor.send().await.unwrap().report.attempts, 5);
-    let mut floor = Floor::with(cluster);
-    floor.set_attempts_max(1);
-    assert!(floor.send().await.is_err());
-    assert_eq!(floor.asked().len(), 1);
+    let mut fixture = Fixture::with(cluster);
+    fixture.set_attempts_max(5);
+    assert_eq!(fixture.send().await.unwrap().report.attempts, 5);
+    let mut fixture = Fixture::with(cluster);
+    fixture.set_attempts_max(1);
+    assert!(fixture.send().await.is_err());
+    assert_eq!(fixture.asked().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_is_not_repeated_after_a_loss() {
-    let floor = Floor::with([("press", Manner::Breaks(Duration::from_millis(1))), ("weld", QUICK)]);
-    let error = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::Breaks(Duration::from_millis(1))), ("weld", QUICK)]);
+    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
     assert!(matches!(error, CallError::Lost { attempts: 1, node, .. } if node == id("press")), "{error:?}");
-    assert_eq!(floor.asked(), [id("press")]);
+    assert_eq!(fixture.asked(), [id("press")]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_moves_on_when_its_node_is_away() {
-    let floor = Floor::with([("press", Manner::Away), ("weld", QUICK)]);
-    let reply = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let fixture = Fixture::with([("press", Manner::Away), ("weld", QUICK)]);
+    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_does_not_leave_its_node_because_that_is_busy() {
-    let floor = Floor::with([("press", Manner::Fails(FaultCode::Busy)), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", Manner::Fails(FaultCode::Busy)), ("weld", QUICK)]);
     let session = of_session(&["press", "weld"]);
     for _ in 0..3 {
-        let error = floor.pool.infer(session.clone()).await.unwrap_err();
+        let error = fixture.pool.infer(session.clone()).await.unwrap_err();
         assert!(matches!(error, CallError::AllBusy { nodes: 1, .. }), "{error:?}");
     }
-    assert_eq!(floor.asked(), [id("press"); 3]);
+    assert_eq!(fixture.asked(), [id("press"); 3]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_state_of_a_session_is_looked_for_where_it_may_have_begun() {
     // It began before the press came.
-    let floor = Floor::with([("press", Manner::HasNoState), ("weld", QUICK)]);
-    let reply = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let fixture = Fixture::with([("press", Manner::HasNoState), ("weld", QUICK)]);
+    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
 
-    let floor = Floor::with([("press", Manner::HasNoState), ("weld", Manner::HasNoState)]);
-    let error = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::HasNoState), ("weld", Manner::HasNoState)]);
+    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
     let CallError::Refused { fault, attempts: 2, .. } = error else { panic!("{error:?}") };
     assert_eq!(fault.code, FaultCode::SequenceLost);
-    assert_eq!(floor.asked(), [id("press"), id("weld")]);
+    assert_eq!(fixture.asked(), [id("press"), id("weld")]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_is_not_called_lost_while_its_node_is_only_ejected() {
-    let floor = Floor::with([("press", Manner::Breaks(Duration::ZERO)), ("weld", Manner::HasNoState)]);
+    let fixture = Fixture::with([("press", Manner::Breaks(Duration::ZERO)), ("weld", Manner::HasNoState)]);
     let session = of_session(&["press", "weld"]);
-    let error = floor.pool.infer(session.clone()).await.unwrap_err();
+    let error = fixture.pool.infer(session.clone()).await.unwrap_err();
     assert!(matches!(error, CallError::Lost { .. }), "{error:?}");
     // The press is ejected, and may still have the state: to come again is all that is left to do.
-    let error = floor.pool.infer(session.clone()).await.unwrap_err();
+    let error = fixture.pool.infer(session.clone()).await.unwrap_err();
     assert!(
         matches!(&error, CallError::NoNode { reason, .. } if reason.contains("press is ejected")),
         "{error:?}"
@@ -371,56 +371,56 @@ async fn a_session_is_not_called_lost_while_its_node_is_only_ejected() {
     // The cluster has found it to be gone.
     let now = Instant::now().into_std();
     let dead = Candidate { standing: Standing::Down, ..candidate("press") };
-    floor.pool.balancer().update(vec![dead, candidate("weld")], now);
-    let error = floor.pool.infer(session).await.unwrap_err();
+    fixture.pool.balancer().update(vec![dead, candidate("weld")], now);
+    let error = fixture.pool.infer(session).await.unwrap_err();
     assert_eq!(error.fault().code, FaultCode::SequenceLost);
 }
 
 #[tokio::test(start_paused = true)]
 async fn all_tries_share_one_deadline() {
-    let floor =
-        Floor::with([("press", Manner::Breaks(Duration::from_millis(700))), ("weld", Manner::Silent)]);
+    let fixture =
+        Fixture::with([("press", Manner::Breaks(Duration::from_millis(700))), ("weld", Manner::Silent)]);
     let start = Instant::now();
-    let error = floor.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 2, executed: Executed::Maybe }), "{error:?}");
     // And a moment for the last node's word, whether it has begun.
     assert!((1_020..1_030).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
-    let left: Vec<_> = floor.contexts().iter().map(|c| c.timeout_us.unwrap()).collect();
+    let left: Vec<_> = fixture.contexts().iter().map(|c| c.timeout_us.unwrap()).collect();
     assert_eq!(left[0], 1_000_000);
     assert!((289_000..=300_000).contains(&left[1]), "{left:?}");
-    assert_eq!(floor.in_flight(), 0);
+    assert_eq!(fixture.in_flight(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_that_has_passed_sends_nothing() {
-    let floor = Floor::with([("press", QUICK)]);
-    let error = floor.pool.infer(call(Duration::ZERO)).await.unwrap_err();
+    let fixture = Fixture::with([("press", QUICK)]);
+    let error = fixture.pool.infer(call(Duration::ZERO)).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 0, executed: Executed::No }), "{error:?}");
-    assert!(floor.asked().is_empty());
+    assert!(fixture.asked().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_call_is_taken_back_and_frees_its_place() {
-    let floor = Floor::with([("press", Manner::Silent)]);
-    let pool = Arc::clone(&floor.pool);
+    let fixture = Fixture::with([("press", Manner::Silent)]);
+    let pool = Arc::clone(&fixture.pool);
     let mut calls = tokio::task::JoinSet::new();
     let handle = calls.spawn(async move { pool.infer(call(Duration::from_secs(60))).await.map(drop) });
-    while floor.network.open.load(Relaxed) == 0 {
+    while fixture.network.open.load(Relaxed) == 0 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(floor.in_flight(), 1);
+    assert_eq!(fixture.in_flight(), 1);
     handle.abort();
     assert!(calls.join_next().await.unwrap().is_err());
-    assert_eq!((floor.in_flight(), floor.network.open.load(Relaxed)), (0, 0));
+    assert_eq!((fixture.in_flight(), fixture.network.open.load(Relaxed)), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_budget_ends_the_repeats_of_a_sick_cluster() {
     let breaks = Manner::Breaks(Duration::from_millis(1));
-    let floor = Floor::with([("press", breaks), ("weld", breaks)]);
+    let fixture = Fixture::with([("press", breaks), ("weld", breaks)]);
     let mut tries = 0;
     for _ in 0..100 {
-        tries += u32::from(floor.send().await.unwrap_err().attempts());
+        tries += u32::from(fixture.send().await.unwrap_err().attempts());
     }
     // The floor of 20 and a tenth of the calls: not a second try for each.
     assert!((100..=130).contains(&tries), "{tries} tries for 100 calls");
@@ -429,68 +429,68 @@ async fn the_budget_ends_the_repeats_of_a_sick_cluster() {
 #[tokio::test(start_paused = true)]
 async fn in_a_cluster_without_room_nearly_every_call_is_sent_once() {
     let busy = Manner::Fails(FaultCode::Busy);
-    let floor = Floor::with([("a", busy), ("b", busy), ("c", busy), ("d", busy), ("e", busy)]);
+    let fixture = Fixture::with([("a", busy), ("b", busy), ("c", busy), ("d", busy), ("e", busy)]);
     let calls = 1_000;
     for _ in 0..calls {
-        let error = floor.send().await.unwrap_err();
+        let error = fixture.send().await.unwrap_err();
         assert!(matches!(error, CallError::AllBusy { .. }) && 1 <= error.attempts(), "{error:?}");
         sleep(Duration::from_millis(1)).await;
     }
-    let tries = floor.asked().len();
+    let tries = fixture.asked().len();
     assert!((calls..=calls * 11 / 10).contains(&tries), "{tries} tries for {calls} calls");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_node_does_not_hide_one_that_has_room() {
     let busy = Manner::Fails(FaultCode::Busy);
-    let floor = Floor::with([("a", busy), ("b", busy), ("weld", QUICK)]);
+    let fixture = Fixture::with([("a", busy), ("b", busy), ("weld", QUICK)]);
     for _ in 0..100 {
-        assert_eq!(floor.send().await.unwrap().report.node, id("weld"));
+        assert_eq!(fixture.send().await.unwrap().report.node, id("weld"));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_call_returns_to_the_only_node_there_is() {
-    let floor = Floor::with([("press", Manner::Breaks(Duration::from_millis(1)))]);
-    let error = floor.send().await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::Breaks(Duration::from_millis(1)))]);
+    let error = fixture.send().await.unwrap_err();
     assert!(matches!(error, CallError::Lost { attempts: 2, .. }), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unknown_model_no_node_and_all_busy_are_told_apart() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
     let mut unknown = call(Duration::from_secs(1));
     unknown.params.model = "subtract".parse().unwrap();
-    assert!(matches!(floor.pool.infer(unknown).await, Err(CallError::UnknownModel { .. })));
+    assert!(matches!(fixture.pool.infer(unknown).await, Err(CallError::UnknownModel { .. })));
 
-    let floor = Floor::with([("press", Manner::Away), ("weld", Manner::Away)]);
-    let error = floor.send().await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::Away), ("weld", Manner::Away)]);
+    let error = fixture.send().await.unwrap_err();
     assert!(matches!(&error, CallError::NoNode { reason, .. } if reason.contains("no route")), "{error:?}");
 
     let busy = Manner::Fails(FaultCode::Busy);
-    let floor = Floor::with([("press", busy), ("weld", busy)]);
-    assert!(matches!(floor.send().await, Err(CallError::AllBusy { nodes: 2, .. })));
+    let fixture = Fixture::with([("press", busy), ("weld", busy)]);
+    assert!(matches!(fixture.send().await, Err(CallError::AllBusy { nodes: 2, .. })));
 
     let now = Instant::now().into_std();
     let dead = Candidate { standing: Standing::Down, ..candidate("press") };
-    floor.pool.balancer().update(vec![dead], now);
-    let error = floor.send().await.unwrap_err();
+    fixture.pool.balancer().update(vec![dead], now);
+    let error = fixture.send().await.unwrap_err();
     assert!(matches!(&error, CallError::NoNode { reason, .. } if reason == "press is down"), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_request_is_refused_by_the_first_node() {
-    let floor = Floor::with([("press", Manner::Fails(FaultCode::InvalidParams)), ("weld", QUICK)]);
-    let error = floor.send().await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::Fails(FaultCode::InvalidParams)), ("weld", QUICK)]);
+    let error = fixture.send().await.unwrap_err();
     assert!(matches!(error, CallError::Refused { attempts: 1, .. }), "{error:?}");
     // And no blame for it.
-    assert_eq!(floor.pool.balancer().statistics(Instant::now().into_std())[&id("press")].failures, 0);
+    assert_eq!(fixture.pool.balancer().statistics(Instant::now().into_std())[&id("press")].failures, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_calls_at_once_are_shared_evenly() {
-    let floor = Floor::with([("a", QUICK), ("b", QUICK), ("c", QUICK)]);
-    let calls = (0..30).map(|_| floor.send());
+    let fixture = Fixture::with([("a", QUICK), ("b", QUICK), ("c", QUICK)]);
+    let calls = (0..30).map(|_| fixture.send());
     let replies = futures_util::future::join_all(calls).await;
     let mut share = BTreeMap::<NodeId, usize>::new();
     for reply in replies {
@@ -501,21 +501,21 @@ async fn many_calls_at_once_are_shared_evenly() {
 
 #[tokio::test(start_paused = true)]
 async fn a_question_goes_to_the_next_member_when_one_is_silent() {
-    let floor = Floor::with([("press", Manner::Silent), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", Manner::Silent), ("weld", QUICK)]);
     let within = Duration::from_secs(5);
-    let answer: Result<InferResult, _> = floor.pool.ask(method::HEALTH, &(), within).await;
+    let answer: Result<InferResult, _> = fixture.pool.ask(method::HEALTH, &(), within).await;
     assert!(answer.is_ok(), "{answer:?}");
-    assert_eq!(floor.asked(), [id("press"), id("weld")]);
-    let floor = Floor::with([("press", Manner::Fails(FaultCode::PermissionDenied))]);
-    let answer: Result<InferResult, _> = floor.pool.ask(method::HEALTH, &(), within).await;
+    assert_eq!(fixture.asked(), [id("press"), id("weld")]);
+    let fixture = Fixture::with([("press", Manner::Fails(FaultCode::PermissionDenied))]);
+    let answer: Result<InferResult, _> = fixture.pool.ask(method::HEALTH, &(), within).await;
     assert!(matches!(answer, Err(AskError::Refused { .. })), "{answer:?}");
 }
 
 #[tokio::test]
 async fn the_future_of_a_call_is_small() {
-    let floor = Floor::with([("press", QUICK)]);
+    let fixture = Fixture::with([("press", QUICK)]);
     let call = call(Duration::from_secs(1));
     // It is copied into its box, and mimalloc's fast path ends at this size.
-    let size = size_of_val(&race::run(&floor.pool, &floor.pool.tries, &call));
+    let size = size_of_val(&race::run(&fixture.pool, &fixture.pool.tries, &call));
     assert!(size <= 1_024, "{size} bytes");
 }

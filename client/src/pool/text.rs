@@ -10,14 +10,14 @@
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures_util::{StreamExt as _, stream, stream::BoxStream};
 use lineside_mesh::{CallFailure, Item, Mesh, Outbound};
 use lineside_wire::{
     BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams,
-    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, method,
+    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, method, wall_clock,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -432,5 +432,5 @@ fn wanted(call: &TextCall) -> InferParams {
 }
 
 fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -1,7 +1,7 @@
 //! A client and members over loopback.
 
 mod examples;
-mod floor;
+mod test_cluster;
 mod trust;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -12,13 +12,13 @@ use lineside_mesh::Cancelled;
 use lineside_wire::{MembersResult, NodeId, Role};
 use tokio::time::timeout;
 
-use floor::{Floor, PATIENCE};
+use test_cluster::{PATIENCE, TestCluster};
 
 #[tokio::test]
 async fn a_program_adds_two_numbers_on_the_line() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let answer = client
         .infer("add")
         .input("a", &[2], &[1.0_f32, 2.0])
@@ -36,9 +36,9 @@ async fn a_program_adds_two_numbers_on_the_line() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_program_of_many_threads_sends_many_calls_at_once_over_one_connection() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let calls = (0..50_u8).map(|i| {
         let number = f32::from(i);
         client.infer("add").input("a", &[1], &[number]).input("b", &[1], &[1.0_f32]).send()
@@ -52,9 +52,9 @@ async fn a_program_of_many_threads_sends_many_calls_at_once_over_one_connection(
 
 #[tokio::test]
 async fn large_inputs_go_and_come_whole() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let ones = vec![1.0_f32; 150_528];
     let call = client.infer("add").input("a", &[3, 224, 224], &ones).input("b", &[3, 224, 224], &ones);
     let mut answers = Box::pin(call.stream());
@@ -66,11 +66,11 @@ async fn large_inputs_go_and_come_whole() {
 
 #[tokio::test]
 async fn calls_go_through_the_gateways_where_there_are_some() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let gate = floor.gateway("gate");
-    let port = floor.gateway("port");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let gate = cluster.gateway("gate");
+    let port = cluster.gateway("port");
+    let client = cluster.client(&[&press]).await;
     let add = || client.infer("add").input("a", &[1], &[1.0_f32]).input("b", &[1], &[1.0_f32]).send();
     let mut share = BTreeMap::<NodeId, usize>::new();
     for answer in join_all((0..10).map(|_| add())).await {
@@ -81,10 +81,10 @@ async fn calls_go_through_the_gateways_where_there_are_some() {
 
 #[tokio::test]
 async fn a_client_outlives_the_member_that_it_came_by() {
-    let floor = Floor::new();
-    let gate = floor.gateway("gate");
-    let port = floor.gateway("port");
-    let client = floor.client(&[&gate, &port]).await;
+    let cluster = TestCluster::new();
+    let gate = cluster.gateway("gate");
+    let port = cluster.gateway("port");
+    let client = cluster.client(&[&gate, &port]).await;
     let add = || client.infer("add").input("a", &[1], &[1.0_f32]).input("b", &[1], &[1.0_f32]).send();
     assert!(add().await.is_ok());
     gate.mesh.shutdown().await;
@@ -96,10 +96,10 @@ async fn a_client_outlives_the_member_that_it_came_by() {
 
 #[tokio::test]
 async fn calls_questions_and_watches_outlive_the_last_gateway() {
-    let floor = Floor::new();
-    let gate = floor.gateway("gate");
-    let press = floor.node("press");
-    let client = floor.client(&[&gate]).await;
+    let cluster = TestCluster::new();
+    let gate = cluster.gateway("gate");
+    let press = cluster.node("press");
+    let client = cluster.client(&[&gate]).await;
     let add = || client.infer("add").input("a", &[1], &[1.0_f32]).input("b", &[1], &[1.0_f32]).send();
     assert_eq!(add().await.unwrap().node, gate.identity.node());
     let mut lists = Box::pin(client.watch_members());
@@ -117,9 +117,9 @@ async fn calls_questions_and_watches_outlive_the_last_gateway() {
 
 #[tokio::test]
 async fn a_dropped_call_is_cancelled_where_it_waits() {
-    let floor = Floor::new();
-    let press = floor.gateway("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.gateway("press");
+    let client = cluster.client(&[&press]).await;
     let mut call = Box::pin(client.infer("slow").deadline(Duration::from_secs(60)).send());
     let flag: Cancelled = tokio::select! {
         answer = &mut call => panic!("{answer:?}"),
@@ -137,9 +137,9 @@ async fn a_dropped_call_is_cancelled_where_it_waits() {
 
 #[tokio::test]
 async fn a_deadline_ends_a_call_that_nobody_answers() {
-    let floor = Floor::new();
-    let press = floor.gateway("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.gateway("press");
+    let client = cluster.client(&[&press]).await;
     let error = client.infer("slow").deadline(Duration::from_millis(150)).send().await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
     let held = press.work.held(1).await;
@@ -149,9 +149,9 @@ async fn a_deadline_ends_a_call_that_nobody_answers() {
 
 #[tokio::test]
 async fn a_request_that_is_wrong_is_not_sent() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let wrong = [
         client.infer("../etc"),
         client.infer("add").input("a", &[3], &[1.0_f32]),
@@ -170,10 +170,10 @@ async fn a_request_that_is_wrong_is_not_sent() {
 
 #[tokio::test]
 async fn members_models_pings_and_notes_reach_the_cluster() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let weld = floor.node("weld");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let weld = cluster.node("weld");
+    let client = cluster.client(&[&press]).await;
     let members = client.members().await.unwrap().members;
     assert_eq!(members.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["press", "weld"]);
     let models = client.models().await.unwrap();
@@ -189,9 +189,9 @@ async fn members_models_pings_and_notes_reach_the_cluster() {
 
 #[tokio::test]
 async fn a_notification_arrives_once_and_is_not_answered_even_when_nobody_knows_what_it_is() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     client.notify("no.such.method", &"?").await.unwrap();
     for part in 0..100 {
         client.notify(lineside_certs::roles::LOG, &format!("part {part}")).await.unwrap();
@@ -215,15 +215,15 @@ async fn a_notification_arrives_once_and_is_not_answered_even_when_nobody_knows_
 
 #[tokio::test]
 async fn a_watch_tells_the_members_at_once_and_at_each_change() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let mut lists = Box::pin(client.watch_members());
     let names = |list: MembersResult| list.members.into_iter().map(|row| row.name).collect::<Vec<_>>();
     assert_eq!(names(lists.next().await.unwrap().unwrap()), ["press"]);
     // It is no call in flight: others still choose this member.
     assert!(client.statistics().values().all(|peer| peer.in_flight == 0));
-    let _weld = floor.node("weld");
+    let _weld = cluster.node("weld");
     let change = timeout(PATIENCE, lists.next()).await.expect("the change is told");
     assert_eq!(names(change.unwrap().unwrap()), ["press", "weld"]);
     assert_eq!(client.roster().rows().len(), 2);
@@ -234,10 +234,10 @@ async fn a_watch_tells_the_members_at_once_and_at_each_change() {
 
 #[tokio::test]
 async fn a_watch_moves_on_when_the_member_that_tells_is_lost() {
-    let floor = Floor::new();
-    let gate = floor.gateway("gate");
-    let port = floor.gateway("port");
-    let client = floor.client(&[&gate, &port]).await;
+    let cluster = TestCluster::new();
+    let gate = cluster.gateway("gate");
+    let port = cluster.gateway("port");
+    let client = cluster.client(&[&gate, &port]).await;
     let mut lists = Box::pin(client.watch_members());
     let first = lists.next().await.unwrap().unwrap().answered_by;
     let (told_by, other) = if first == gate.identity.node() { (gate, port) } else { (port, gate) };
@@ -253,7 +253,7 @@ async fn a_watch_moves_on_when_the_member_that_tells_is_lost() {
     other.mesh.shutdown().await;
     let silence = timeout(PATIENCE, lists.next()).await.expect("the silence is told").unwrap();
     assert!(matches!(silence, Err(AskError::Broken { .. } | AskError::NoMember)), "{silence:?}");
-    let again = floor.gateway_at(&name, address).await;
+    let again = cluster.gateway_at(&name, address).await;
     let found = async {
         loop {
             if let Ok(list) = lists.next().await.unwrap() {
@@ -267,14 +267,14 @@ async fn a_watch_moves_on_when_the_member_that_tells_is_lost() {
 
 #[tokio::test]
 async fn a_dead_address_delays_the_others_only_a_little_and_an_unknown_name_not_at_all() {
-    let floor = Floor::new();
-    let press = floor.node("press");
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
     let dead: Vec<_> = (0..8).map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let mut addresses = vec!["no.such.host.invalid:7443".to_owned()];
     addresses.extend(dead.iter().map(|socket| socket.local_addr().unwrap().to_string()));
     addresses.push(press.address.to_string());
     let started = tokio::time::Instant::now();
-    let client = Client::connect(floor.identity(Role::Client, "program"), addresses).await.unwrap();
+    let client = Client::connect(cluster.identity(Role::Client, "program"), addresses).await.unwrap();
     // One after another, the eight would have taken a second each.
     assert!(started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
     assert_eq!(client.roster().rows().len(), 1);
@@ -282,8 +282,8 @@ async fn a_dead_address_delays_the_others_only_a_little_and_an_unknown_name_not_
 
 #[tokio::test]
 async fn without_members_connecting_says_whom_it_tried() {
-    let floor = Floor::new();
-    let identity = floor.identity(Role::Client, "program");
+    let cluster = TestCluster::new();
+    let identity = cluster.identity(Role::Client, "program");
     let error = Client::connect(Arc::clone(&identity), ["127.0.0.1:9"]).await.unwrap_err();
     assert!(matches!(&error, ConnectError::NoMember { tries, .. } if tries.len() == 1), "{error}");
     assert!(error.to_string().contains("127.0.0.1:9"), "{error}");
@@ -291,15 +291,15 @@ async fn without_members_connecting_says_whom_it_tried() {
     assert!(error.to_string().contains("host:port"), "{error}");
     let error = Client::connect(identity, [""; 0]).await.unwrap_err();
     assert!(matches!(error, ConnectError::NoAddress));
-    let error = Client::connect(floor.home.path().join("nothing"), ["127.0.0.1:9"]).await.unwrap_err();
+    let error = Client::connect(cluster.home.path().join("nothing"), ["127.0.0.1:9"]).await.unwrap_err();
     assert!(matches!(error, ConnectError::Identity(_)), "{error}");
 }
 
 #[tokio::test]
 async fn the_identity_of_another_cluster_is_refused() {
-    let floor = Floor::new();
-    let neighbour = Floor::new();
-    let press = floor.node("press");
+    let cluster = TestCluster::new();
+    let neighbour = TestCluster::new();
+    let press = cluster.node("press");
     let identity = neighbour.identity(Role::Client, "program");
     let error = Client::connect(identity, [press.mesh.local_addr()]).await.unwrap_err();
     assert!(error.to_string().contains("cluster"), "{error}");
@@ -307,12 +307,12 @@ async fn the_identity_of_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn clients_that_are_dropped_leave_no_task_behind() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let before = tasks();
     for _ in 0..10 {
-        let client = floor.client_again(&[&press]).await;
+        let client = cluster.client_again(&[&press]).await;
         let watch = Box::pin(client.watch_members());
         client.ping(press.identity.node()).await.unwrap();
         drop((watch, client));
@@ -327,9 +327,9 @@ async fn clients_that_are_dropped_leave_no_task_behind() {
 
 #[tokio::test]
 async fn a_client_that_is_dropped_leaves_no_connection_behind() {
-    let floor = Floor::new();
-    let press = floor.node("press");
-    let client = floor.client(&[&press]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.node("press");
+    let client = cluster.client(&[&press]).await;
     let program = client.node();
     drop(client);
     press.work.loses(program).await;

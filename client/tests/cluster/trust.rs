@@ -4,10 +4,10 @@ use std::{fs, future::IntoFuture as _, path::Path, sync::Arc, time::Duration};
 
 use lineside_certs::{Identity, Lifetimes};
 use lineside_client::{Client, ConnectError, EnrolFailure, JoinFailure, TokenFate};
-use lineside_wire::{NodeId, Role, TrustStamp};
+use lineside_wire::{NodeId, Role, TrustStamp, wall_clock};
 use tokio::time::{Instant, timeout};
 
-use super::floor::{Floor, PATIENCE};
+use super::test_cluster::{PATIENCE, TestCluster};
 
 /// So short that half of it can be waited for.
 const SHORT: Duration = Duration::from_secs(8);
@@ -59,9 +59,9 @@ fn silent_address() -> String {
 
 #[tokio::test]
 async fn a_program_with_one_token_becomes_a_client() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let token = floor.token(Role::Client, &[&press]).to_string();
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let token = cluster.token(Role::Client, &[&press]).to_string();
     let client = Client::join(token).name("camera-4").await.unwrap();
     let identity = client.credentials().identity();
     assert_eq!((identity.role(), identity.name()), (Role::Client, "camera-4"));
@@ -70,10 +70,10 @@ async fn a_program_with_one_token_becomes_a_client() {
 
 #[tokio::test]
 async fn a_program_that_keeps_its_identity_starts_again_with_the_same_line_and_the_same_token() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let token = floor.token(Role::Client, &[&press]).to_string();
-    let directory = floor.home.path().join("camera/identity");
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let token = cluster.token(Role::Client, &[&press]).to_string();
+    let directory = cluster.home.path().join("camera/identity");
     let first = Client::join(&token).name("camera-4").keep_in(&directory).await.unwrap();
     let node = first.node();
     first.close().await;
@@ -84,9 +84,9 @@ async fn a_program_that_keeps_its_identity_starts_again_with_the_same_line_and_t
 
 #[tokio::test]
 async fn a_token_that_was_used_is_refused_and_the_text_says_what_to_do() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let token = floor.token(Role::Client, &[&press]).to_string();
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let token = cluster.token(Role::Client, &[&press]).to_string();
     Client::join(&token).await.unwrap().close().await;
     let failure = Client::join(&token).await.unwrap_err();
     let text = failure.to_string();
@@ -96,19 +96,19 @@ async fn a_token_that_was_used_is_refused_and_the_text_says_what_to_do() {
     );
     assert!(text.contains(&press.address.to_string()) && text.contains("lineside token create"), "{text}");
 
-    let for_a_node = floor.token(Role::Node, &[&press]);
+    let for_a_node = cluster.token(Role::Node, &[&press]);
     let failure = Client::join(for_a_node).await.unwrap_err();
     assert!(matches!(failure, JoinFailure::Enrol(EnrolFailure::Refused { .. })), "{failure}");
 }
 
 #[tokio::test]
 async fn addresses_that_lead_nowhere_cost_the_token_nothing() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let weld = floor.node("weld");
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let weld = cluster.node("weld");
     let dead = silent_address();
     let weld = weld.address.to_string();
-    let token = floor.token(Role::Client, &[&press]);
+    let token = cluster.token(Role::Client, &[&press]);
     let nobody = token.clone().at(vec!["no.such.host.invalid:7443".to_owned(), weld.clone()]);
     let failure = Client::join(nobody).await.unwrap_err();
     let JoinFailure::Enrol(enrol) = &failure else { panic!("{failure}") };
@@ -126,22 +126,22 @@ async fn addresses_that_lead_nowhere_cost_the_token_nothing() {
 async fn who_is_told_when_to_come_again_waits_for_its_turn() {
     // Longer than anybody is waited for who does not answer.
     const TURN: Duration = Duration::from_secs(31);
-    let floor = Floor::new();
-    let press = floor.holder_after("press", Some(TURN));
+    let cluster = TestCluster::new();
+    let press = cluster.holder_after("press", Some(TURN));
     let begun = Instant::now();
-    let client = Client::join(floor.token(Role::Client, &[&press])).await.unwrap();
+    let client = Client::join(cluster.token(Role::Client, &[&press])).await.unwrap();
     assert!(TURN <= begun.elapsed());
     adds(&client).await;
 }
 
 #[tokio::test]
 async fn a_text_that_is_no_token_and_a_directory_that_cannot_be_written_are_told_before_anybody_is_asked() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
     assert!(matches!(Client::join("hello").await, Err(JoinFailure::Token(_))));
-    let file = floor.home.path().join("file");
+    let file = cluster.home.path().join("file");
     fs::write(&file, "x").unwrap();
-    let token = floor.token(Role::Client, &[&press]);
+    let token = cluster.token(Role::Client, &[&press]);
     let failure = Client::join(&token).keep_in(file.join("identity")).await.unwrap_err();
     assert!(failure.to_string().contains("token was not used"), "{failure}");
     Client::join(&token).await.expect("the token is as good as before");
@@ -149,12 +149,12 @@ async fn a_text_that_is_no_token_and_a_directory_that_cannot_be_written_are_told
 
 #[tokio::test]
 async fn a_directory_of_another_cluster_is_named_and_not_replaced() {
-    let floor = Floor::new();
-    let neighbour = Floor::new();
-    let press = floor.holder("press");
+    let cluster = TestCluster::new();
+    let neighbour = TestCluster::new();
+    let press = cluster.holder("press");
     let other = neighbour.holder("other");
-    let directory = floor.home.path().join("camera");
-    let token = floor.token(Role::Client, &[&press]);
+    let directory = cluster.home.path().join("camera");
+    let token = cluster.token(Role::Client, &[&press]);
     let node = Client::join(token).keep_in(&directory).await.unwrap().node();
 
     let token = neighbour.token(Role::Client, &[&other]);
@@ -168,14 +168,14 @@ async fn a_directory_of_another_cluster_is_named_and_not_replaced() {
 
 #[tokio::test]
 async fn a_client_learns_of_a_revoked_node_and_stops_calling_it() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let weld = floor.node("weld");
-    let client = floor.client(&[&press, &weld]).await;
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let weld = cluster.node("weld");
+    let client = cluster.client(&[&press, &weld]).await;
     client.ping(weld.identity.node()).await.unwrap();
     let program = client.node();
 
-    floor.revoke(weld.identity.node(), &[&press]);
+    cluster.revoke(weld.identity.node(), &[&press]);
     becomes(&client, |identity| identity.trust().stamp() == press.credentials.identity().trust().stamp())
         .await;
     weld.work.loses(program).await;
@@ -198,22 +198,22 @@ async fn a_client_learns_of_a_revoked_node_and_stops_calling_it() {
 
 #[tokio::test]
 async fn a_trust_list_that_the_authority_did_not_sign_changes_nothing() {
-    let floor = Floor::new();
-    let neighbour = Floor::new();
-    let press = floor.node("press");
-    let weld = floor.node("weld");
+    let cluster = TestCluster::new();
+    let neighbour = TestCluster::new();
+    let press = cluster.node("press");
+    let weld = cluster.node("weld");
     let foreign = neighbour.node("foreign");
     let stranger = NodeId::from_bytes([9; 16]);
     neighbour.revoke(stranger, &[&foreign]);
     let lie = foreign.credentials.identity().trust().signed().cloned();
     *weld.work.false_trust.lock().unwrap() = lie;
-    let client = floor.client(&[&press]).await;
+    let client = cluster.client(&[&press]).await;
     let known = client.credentials().identity().trust().stamp();
-    floor.claim(&weld, TrustStamp { number: known.number + 50, hash: 1 });
+    cluster.claim(&weld, TrustStamp { number: known.number + 50, hash: 1 });
     weld.work.trust_asked(1).await;
 
     // The next true one is still taken.
-    floor.revoke(stranger, &[&press]);
+    cluster.revoke(stranger, &[&press]);
     let identity = becomes(&client, |identity| identity.trust().stamp() != known).await;
     assert_eq!(identity.trust().stamp(), press.credentials.identity().trust().stamp());
     adds(&client).await;
@@ -221,11 +221,11 @@ async fn a_trust_list_that_the_authority_did_not_sign_changes_nothing() {
 
 #[tokio::test]
 async fn a_client_that_was_revoked_hears_so_in_one_sentence() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let weld = floor.node("weld");
-    let identity = floor.identity(Role::Client, "program");
-    floor.revoke(identity.node(), &[&press, &weld]);
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let weld = cluster.node("weld");
+    let identity = cluster.identity(Role::Client, "program");
+    cluster.revoke(identity.node(), &[&press, &weld]);
     let error = Client::connect(identity, [press.address, weld.address]).await.unwrap_err();
     assert!(matches!(error, ConnectError::NoMember { .. }), "{error:?}");
     let text = error.to_string();
@@ -236,10 +236,10 @@ async fn a_client_that_was_revoked_hears_so_in_one_sentence() {
 
 #[tokio::test]
 async fn a_client_renews_its_certificate_and_its_directory() {
-    let floor = Floor::with_lifetimes(short_lived_clients());
-    let press = floor.holder("press");
-    let first = floor.identity(Role::Client, "program");
-    let directory = floor.home.path().join("program");
+    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let press = cluster.holder("press");
+    let first = cluster.identity(Role::Client, "program");
+    let directory = cluster.home.path().join("program");
     let client = Client::connect(&directory, [press.address]).await.unwrap();
     let renewed = renewed(&client, &first).await;
     adds(&client).await;
@@ -253,10 +253,10 @@ async fn a_client_renews_its_certificate_and_its_directory() {
 
 #[tokio::test]
 async fn sixteen_programs_with_one_identity_renew_it_a_few_times_and_all_go_on() {
-    let floor = Floor::with_lifetimes(short_lived_clients());
-    let press = floor.holder("press");
-    let first = floor.identity(Role::Client, "program");
-    let directory = floor.home.path().join("program");
+    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let press = cluster.holder("press");
+    let first = cluster.identity(Role::Client, "program");
+    let directory = cluster.home.path().join("program");
     let mut clients = Vec::new();
     for _ in 0..16 {
         clients.push(Client::connect(&directory, [press.address]).await.unwrap());
@@ -266,7 +266,7 @@ async fn sixteen_programs_with_one_identity_renew_it_a_few_times_and_all_go_on()
         adds(client).await;
     }
     // The first of them renews; who was on its way at the same moment does, too; the others take what is kept.
-    let made = floor.certificates_of(first.node());
+    let made = cluster.certificates_of(first.node());
     assert!((2..=9).contains(&made), "{made} certificates for 16 programs");
     let kept = || Identity::load(&directory).map(|kept| kept.not_after());
     eventually("a renewed identity is kept", || kept().is_ok_and(|ends| first.not_after() < ends)).await;
@@ -274,9 +274,9 @@ async fn sixteen_programs_with_one_identity_renew_it_a_few_times_and_all_go_on()
 
 #[tokio::test]
 async fn clients_that_share_credentials_never_take_back_what_another_heard() {
-    let floor = Floor::with_lifetimes(short_lived_clients());
-    let press = floor.holder("press");
-    let first = floor.identity(Role::Client, "program");
+    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let press = cluster.holder("press");
+    let first = cluster.identity(Role::Client, "program");
     let credentials = lineside_certs::Credentials::from(Arc::clone(&first));
     let mut clients = Vec::new();
     for _ in 0..4 {
@@ -286,7 +286,7 @@ async fn clients_that_share_credentials_never_take_back_what_another_heard() {
     let mut ends = first.not_after();
     let mut number = first.trust().stamp().number;
     for n in 1..=3 {
-        floor.revoke(NodeId::from_bytes([n; 16]), &[&press]);
+        cluster.revoke(NodeId::from_bytes([n; 16]), &[&press]);
         let heard = async {
             while credentials.identity().trust().stamp().number <= number {
                 changes.changed().await.unwrap();
@@ -304,14 +304,14 @@ async fn clients_that_share_credentials_never_take_back_what_another_heard() {
 
 #[tokio::test]
 async fn a_join_that_is_given_up_leaves_nothing_behind_and_the_token_is_as_good_as_before() {
-    let floor = Floor::new();
-    let press = floor.holder("press");
-    let token = floor.token(Role::Client, &[&press]);
+    let cluster = TestCluster::new();
+    let press = cluster.holder("press");
+    let token = cluster.token(Role::Client, &[&press]);
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let nobody = token.clone().at(vec![silent.local_addr().unwrap().to_string()]);
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let before = tasks();
-    let directory = floor.home.path().join("camera");
+    let directory = cluster.home.path().join("camera");
     let join = Client::join(nobody).keep_in(&directory).into_future();
     timeout(Duration::from_millis(100), join).await.expect_err("nobody answers");
     eventually("its tasks end", || tasks() <= before).await;
@@ -320,13 +320,13 @@ async fn a_join_that_is_given_up_leaves_nothing_behind_and_the_token_is_as_good_
 
 #[tokio::test]
 async fn a_rotation_of_the_authority_reaches_a_client_and_its_directory_and_no_call_is_lost() {
-    let floor = Floor::with_lifetimes(short_lived_clients());
-    let press = floor.holder("press");
-    let weld = floor.node("weld");
-    let first = floor.identity(Role::Client, "program");
-    let directory = floor.home.path().join("program");
+    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let press = cluster.holder("press");
+    let weld = cluster.node("weld");
+    let first = cluster.identity(Role::Client, "program");
+    let directory = cluster.home.path().join("program");
     let client = Client::connect(&directory, [press.address]).await.unwrap();
-    floor.begin_rotation(&[&press, &weld]);
+    cluster.begin_rotation(&[&press, &weld]);
     let second_generation = async {
         let wanted = |identity: &Identity| identity.holder().generation == 2;
         becomes(&client, wanted).await
@@ -344,7 +344,7 @@ async fn a_rotation_of_the_authority_reaches_a_client_and_its_directory_and_no_c
     let generation = || Identity::load(&directory).unwrap().holder().generation;
     eventually("the renewed identity is kept", || generation() == 2).await;
 
-    floor.finish_rotation(&[&press, &weld]);
+    cluster.finish_rotation(&[&press, &weld]);
     let number = press.credentials.identity().trust().stamp().number;
     becomes(&client, |identity| identity.trust().stamp().number == number).await;
     let kept = || Identity::load(&directory).unwrap().trust().stamp().number;
@@ -357,10 +357,10 @@ async fn a_rotation_of_the_authority_reaches_a_client_and_its_directory_and_no_c
 
 #[tokio::test]
 async fn a_client_of_two_files_renews_both() {
-    let floor = Floor::with_lifetimes(short_lived_clients());
-    let press = floor.holder("press");
-    let first = floor.identity(Role::Client, "program");
-    let (certificate, key) = pair(&floor.home.path().join("program"), floor.home.path());
+    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let press = cluster.holder("press");
+    let first = cluster.identity(Role::Client, "program");
+    let (certificate, key) = pair(&cluster.home.path().join("program"), cluster.home.path());
     let client = Client::connect((&certificate, &key), [press.address]).await.unwrap();
     let renewed = renewed(&client, &first).await;
     let serial = || Identity::load_pair(&certificate, &key).map(|kept| kept.holder().serial.clone()).ok();
@@ -370,28 +370,29 @@ async fn a_client_of_two_files_renews_both() {
 
 #[tokio::test]
 async fn without_the_authority_a_client_goes_on_and_is_renewed_when_it_is_back() {
-    let floor = Floor::with_lifetimes(Lifetimes { client: SHORT * 2, ..Lifetimes::default() });
-    let press = floor.node("press");
-    let first = floor.identity(Role::Client, "program");
+    let cluster = TestCluster::with_lifetimes(Lifetimes { client: SHORT * 2, ..Lifetimes::default() });
+    let press = cluster.node("press");
+    let first = cluster.identity(Role::Client, "program");
     let client = Client::connect(Arc::clone(&first), [press.address]).await.unwrap();
     // Until after the first try, which finds nobody.
     let half = first.not_before() + first.not_after().duration_since(first.not_before()).unwrap() / 2;
-    eventually("half of its time goes by", || half < std::time::SystemTime::now()).await;
+    eventually("half of its time goes by", || half < wall_clock()).await;
     adds(&client).await;
     assert_eq!(client.credentials().identity().holder().serial, first.holder().serial);
-    let _back = floor.holder("weld");
+    let _back = cluster.holder("weld");
     renewed(&client, &first).await;
     adds(&client).await;
 }
 
 #[tokio::test]
 async fn a_program_that_was_off_until_its_certificate_ended_gets_another_and_keeps_it() {
-    let floor = Floor::with_lifetimes(Lifetimes { client: Duration::from_secs(2), ..Lifetimes::default() });
-    let weld = floor.node("weld");
-    let press = floor.holder("press");
-    let first = floor.identity(Role::Client, "program");
-    let directory = floor.home.path().join("program");
-    eventually("its time is over", || first.expires_in(std::time::SystemTime::now()).is_none()).await;
+    let cluster =
+        TestCluster::with_lifetimes(Lifetimes { client: Duration::from_secs(2), ..Lifetimes::default() });
+    let weld = cluster.node("weld");
+    let press = cluster.holder("press");
+    let first = cluster.identity(Role::Client, "program");
+    let directory = cluster.home.path().join("program");
+    eventually("its time is over", || first.expires_in(wall_clock()).is_none()).await;
 
     // Without anybody who has the authority's key it is told what is wrong.
     let error = Client::connect(&directory, [weld.address]).await.unwrap_err();
@@ -405,11 +406,12 @@ async fn a_program_that_was_off_until_its_certificate_ended_gets_another_and_kee
 
 #[tokio::test]
 async fn a_program_that_was_revoked_while_it_was_off_hears_that_and_gets_nothing() {
-    let floor = Floor::with_lifetimes(Lifetimes { client: Duration::from_secs(1), ..Lifetimes::default() });
-    let press = floor.holder("press");
-    let identity = floor.identity(Role::Client, "program");
-    floor.revoke(identity.node(), &[&press]);
-    eventually("its time is over", || identity.expires_in(std::time::SystemTime::now()).is_none()).await;
+    let cluster =
+        TestCluster::with_lifetimes(Lifetimes { client: Duration::from_secs(1), ..Lifetimes::default() });
+    let press = cluster.holder("press");
+    let identity = cluster.identity(Role::Client, "program");
+    cluster.revoke(identity.node(), &[&press]);
+    eventually("its time is over", || identity.expires_in(wall_clock()).is_none()).await;
     let error = Client::connect(identity, [press.address]).await.unwrap_err();
     assert!(matches!(error, ConnectError::Identity(_)) && error.to_string().contains("revoked"), "{error}");
 }

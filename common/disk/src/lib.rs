@@ -135,6 +135,10 @@ fn clear_up_beside(path: &Path) {
         let other = other.to_str().and_then(|other| other.strip_prefix(name)?.strip_prefix('.'));
         let is_unfinished = other.and_then(|rest| rest.strip_suffix(".tmp")).is_some_and(is_mark);
         let old = |metadata: &fs::Metadata| {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "compared with a time that the file system has set"
+            )]
             let since = metadata.modified().ok().and_then(|at| SystemTime::now().duration_since(at).ok());
             since.is_some_and(|since| since >= LEFT_BEHIND_AFTER)
         };

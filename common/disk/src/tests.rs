@@ -145,6 +145,7 @@ fn what_a_cut_left_behind_is_removed_an_hour_later_and_nothing_else() {
     }
     fs::create_dir(at("key.00112233aabbccdd.tmp")).unwrap();
     for entry in fs::read_dir(directory.path()).unwrap() {
+        #[expect(clippy::disallowed_methods, reason = "the time of a real file")]
         let long_ago = SystemTime::now() - 2 * LEFT_BEHIND_AFTER;
         File::open(entry.unwrap().path()).unwrap().set_modified(long_ago).unwrap();
     }

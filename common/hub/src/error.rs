@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, time::Duration};
 
 use http::StatusCode;
 
-use crate::{Reference, select::model_name};
+use crate::{Reference, reference::model_name};
 
 /// Why a model was not downloaded. What has arrived stays, and the next attempt resumes.
 #[derive(Debug, thiserror::Error)]

@@ -81,6 +81,20 @@ pub(crate) fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
 
+/// Longest name of a model, in bytes.
+const MODEL_NAME_BYTES_MAX: usize = 128;
+
+/// The name of a repository without its format, and with the variant so that two variants do not replace each other.
+pub(crate) fn model_name(repository: &str, variant: Option<&str>) -> String {
+    let is_format = |word: &str| word.eq_ignore_ascii_case("gguf") || word.eq_ignore_ascii_case("onnx");
+    let base = match repository.rsplit_once(['-', '_', '.']) {
+        Some((base, last)) if is_format(last) && !base.is_empty() => base,
+        _ => repository,
+    };
+    let name = variant.map_or_else(|| base.to_owned(), |variant| format!("{base}-{variant}"));
+    name.chars().map(|c| if is_name_char(c) { c } else { '-' }).take(MODEL_NAME_BYTES_MAX).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use rand::{SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};

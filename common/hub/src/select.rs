@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use candidate::{Candidate, Format};
 
-use crate::{HubError, Reference, listing::Listing, reference::is_name_char};
+use crate::{HubError, Reference, listing::Listing, reference::model_name};
 
 const GENAI_CONFIG: &str = "genai_config.json";
 
@@ -40,9 +40,6 @@ const VOCABULARIES: [&str; 5] =
 
 /// How the names of licence files begin, in lower case.
 const LICENCES: [&str; 5] = ["license", "licence", "copying", "notice", "use_policy"];
-
-/// Longest name of a model, in bytes.
-const NAME_BYTES_MAX: usize = 128;
 
 /// One model of a repository, at one commit.
 #[derive(Debug)]
@@ -167,15 +164,4 @@ fn licences(listing: &Listing, directory: &str) -> BTreeMap<String, String> {
         return below(listing, "").filter(|(path, _)| *path == "README.md").map(owned).collect();
     }
     found
-}
-
-/// The name of a repository without its format, and with the variant so that two variants do not replace each other.
-pub(crate) fn model_name(repository: &str, variant: Option<&str>) -> String {
-    let is_format = |word: &str| word.eq_ignore_ascii_case("gguf") || word.eq_ignore_ascii_case("onnx");
-    let base = match repository.rsplit_once(['-', '_', '.']) {
-        Some((base, last)) if is_format(last) && !base.is_empty() => base,
-        _ => repository,
-    };
-    let name = variant.map_or_else(|| base.to_owned(), |variant| format!("{base}-{variant}"));
-    name.chars().map(|c| if is_name_char(c) { c } else { '-' }).take(NAME_BYTES_MAX).collect()
 }

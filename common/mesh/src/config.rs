@@ -216,3 +216,6 @@ impl MeshConfig {
         Arc::new(transport)
     }
 }
+
+/// The join protocol's name in the TLS handshake.
+pub const JOIN_ALPN: &[u8] = b"lineside-join/1";

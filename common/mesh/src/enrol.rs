@@ -29,9 +29,6 @@ pub use self::{
     joiner::{join, renew_expired},
 };
 
-/// The join protocol's name in the TLS handshake.
-pub const JOIN_ALPN: &[u8] = b"lineside-join/1";
-
 /// Longest time for a whole join, on either side: a handshake, one call and a few writes to a disk.
 pub const JOIN_TIME_MAX: Duration = Duration::from_secs(5);
 

@@ -23,12 +23,10 @@
 //!
 //! Limits and times, each with its reason, are in the `config` module.
 
-mod accept;
 mod address_book;
 mod bytes;
 mod call;
 mod config;
-mod connect;
 mod defect;
 mod dial;
 mod endpoint;
@@ -43,13 +41,14 @@ mod mesh;
 mod origin;
 mod pace;
 mod peer;
+mod peer_certificate;
 mod port_probe;
+mod presence;
 mod runtime;
-mod second_endpoint;
 mod serve;
 mod service;
-mod settings;
 mod shared;
+mod signs;
 mod socket;
 mod standing;
 mod table;
@@ -59,12 +58,12 @@ mod tunnel;
 
 pub use address_book::{AddressBook, FailedDial, PeerAddresses};
 pub use call::{Destination, Outbound, Reply};
-pub use config::{ALPN, GOSSIP_BYTES_MAX, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
-pub use enrol::{
-    Enrolment, Fingerprint, JOIN_ALPN, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired,
-};
+pub use config::{ALPN, GOSSIP_BYTES_MAX, JOIN_ALPN, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
+pub use enrol::{Enrolment, Fingerprint, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired};
 pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};
-pub use mesh::{ConnectionInfo, Mesh, Met, Path, Presence, Signs};
+pub use mesh::{ConnectionInfo, Mesh, Met, Path};
+pub use presence::Presence;
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};
+pub use signs::Signs;
 pub use tunnel::Tunnel;

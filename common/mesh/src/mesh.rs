@@ -1,5 +1,10 @@
 //! The mesh as its users see it: call a peer by id, wherever its connection stands.
 
+pub(crate) mod accept;
+pub(crate) mod connect;
+pub(crate) mod second_endpoint;
+pub(crate) mod settings;
+
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
@@ -21,7 +26,7 @@ use tracing::debug;
 
 use crate::{
     AddressBook, BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig,
-    Outbound, Reply, Service, Tunnel, accept,
+    Outbound, Reply, Service, Tunnel,
     bytes::Rooms,
     config::SHARED_STREAM_BYTES_MAX,
     dial::Dials,
@@ -29,25 +34,15 @@ use crate::{
     items::Items,
     pace,
     peer::{Peer, PeerContext},
-    second_endpoint::SecondEndpoint,
-    settings::{self, DialSettings},
+    presence::Presence,
+    signs::Signs,
     table::Table,
 };
+use second_endpoint::SecondEndpoint;
+use settings::DialSettings;
 
 /// Longest wait for peers to hear that this process ends.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
-
-/// Who this process is to its peers, and what it hears from them. Every method must return at once.
-pub trait Presence: Send + Sync + 'static {
-    /// What `hello` says, asking and answering.
-    fn greeting(&self) -> Greeting;
-    /// A peer and we have greeted each other. `remote` is where its packets come from.
-    fn met(&self, peer: &PeerIdentity, greeting: &Greeting, remote: SocketAddr);
-    /// The last connection with this peer has ended.
-    fn lost(&self, node: NodeId);
-    /// A gossip packet; `from` is proven by the certificate.
-    fn gossip(&self, from: NodeId, packet: Bytes);
-}
 
 /// One QUIC endpoint and the connections on it. Cheap to clone.
 ///
@@ -111,26 +106,6 @@ pub struct Path {
     pub remote: IpAddr,
     /// The own address that it dialled; `None` if this process has dialled.
     pub local: Option<IpAddr>,
-}
-
-/// Signs of life of a peer: numbers that change when it gives one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Signs {
-    /// Packets that came from it: it lives, and what it sends arrives.
-    pub packets: u64,
-    /// Another number once it has acknowledged something that it had not before: what is sent to it arrives, too. A peer
-    /// that hears nothing still sends, for as long as QUIC waits. One time in a thousand or less, it stays as it was.
-    pub acknowledged: u64,
-}
-
-impl Signs {
-    /// Those of two connections, as one: another number whenever one of them changes.
-    pub(crate) const fn and(self, other: Self) -> Self {
-        Self {
-            packets: self.packets + other.packets,
-            acknowledged: self.acknowledged.wrapping_add(other.acknowledged),
-        }
-    }
 }
 
 impl Mesh {

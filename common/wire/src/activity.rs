@@ -8,6 +8,7 @@ use crate::ModelName;
 
 /// The result of `gateway.activity`: the models that were used in the last hour, by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ActivityResult {
     /// One entry for each.
     pub models: Vec<ModelActivity>,
@@ -21,6 +22,7 @@ pub struct ActivityResult {
 
 /// The parts of one station, or of one model with all its stations. Each list has a count per minute, the present one last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PartCounts {
     /// The model, or the station's model.
     pub model: ModelName,
@@ -42,6 +44,7 @@ pub struct PartCounts {
 
 /// What one model did, all its versions together. Requests that failed by their caller's own fault are not counted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelActivity {
     /// Its name.
     pub name: ModelName,

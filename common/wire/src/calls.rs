@@ -6,126 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, Datatype, EngineInfo, ModelName, ModelVersion, NodeId, RequestId, Role, SharedModels,
-    Standing, Task, TrustStamp,
+    Standing, Task, TrustStamp, image_check::ImageLimits,
 };
-
-/// The names of the methods.
-pub mod method {
-    /// First call on every connection: a peer is up once it has answered. [`Greeting`](super::Greeting) both ways.
-    pub const HELLO: &str = "hello";
-    /// Answers an empty map at once: the round trip of the network alone.
-    pub const PING: &str = "ping";
-    /// [`Health`](super::Health).
-    pub const HEALTH: &str = "health";
-    /// Runs a model: [`InferParams`](super::InferParams) to [`InferResult`](super::InferResult), tensors behind.
-    pub const INFER: &str = "infer";
-    /// Writes a text: [`GenerateParams`](crate::GenerateParams) with the prompt behind, to a streamed result of
-    /// [`GeneratedItem`](crate::GeneratedItem)s.
-    pub const GENERATE_TEXT: &str = "generate_text";
-    /// Tokenizes a prompt on a node, or detokenizes: [`ModelParams`](super::ModelParams) to an empty map, each with a
-    /// JSON object behind.
-    pub const TOKENIZE: &str = "tokenize";
-    /// The models here (a gateway: in the cluster): [`ModelsResult`](super::ModelsResult).
-    pub const MODELS_LIST: &str = "models.list";
-    /// One model: [`ModelParams`](super::ModelParams) to [`ModelInfo`](super::ModelInfo).
-    pub const MODELS_GET: &str = "models.get";
-    /// Loads a model from this node's repository: [`ModelParams`](super::ModelParams) to `ModelsResult`. From a
-    /// gateway, on every node that has it: [`ChangeParams`](crate::ChangeParams) to
-    /// [`ChangeResult`](crate::ChangeResult).
-    pub const MODELS_LOAD: &str = "models.load";
-    /// Unloads a model from this node, or from all: as `models.load`.
-    pub const MODELS_UNLOAD: &str = "models.unload";
-    /// What the models here have done (a gateway: those of the cluster): [`StatisticsParams`](crate::StatisticsParams) to
-    /// [`StatisticsResult`](crate::StatisticsResult).
-    pub const MODELS_STATISTICS: &str = "models.statistics";
-    /// How a version is made of files and pieces, of a member that has it: [`ManifestParams`](crate::ManifestParams) to
-    /// [`ModelManifest`](crate::ModelManifest).
-    pub const MODELS_MANIFEST: &str = "models.manifest";
-    /// Which pieces a member has of a version that it is fetching itself: [`ManifestParams`](crate::ManifestParams) to
-    /// [`HeldPieces`](crate::HeldPieces).
-    pub const MODELS_PIECES: &str = "models.pieces";
-    /// One piece of a version: [`PieceParams`](crate::PieceParams) to an empty map, the bytes behind.
-    pub const MODELS_PIECE: &str = "models.piece";
-    /// Brings a version into the cluster by way of a member that shares its models: [`OfferParams`](crate::OfferParams), its
-    /// [`ModelManifest`](crate::ModelManifest) behind, to [`OfferResult`](crate::OfferResult). Again, when all that was
-    /// missing was sent.
-    pub const MODELS_OFFER: &str = "models.offer";
-    /// A piece of what was offered: [`PieceParams`](crate::PieceParams), the bytes behind, to an empty map.
-    pub const MODELS_PUT: &str = "models.put";
-    /// Removes a model from the cluster, or brings it back: [`RemoveParams`](crate::RemoveParams) to
-    /// [`RemoveResult`](crate::RemoveResult).
-    pub const MODELS_REMOVE: &str = "models.remove";
-    /// Puts another version of a model into service: [`RollbackParams`](crate::RollbackParams) to
-    /// [`RollbackResult`](crate::RollbackResult).
-    pub const MODELS_ROLLBACK: &str = "models.rollback";
-    /// The desired state of models, page by page: [`DesiredParams`](crate::DesiredParams) to
-    /// [`DesiredResult`](crate::DesiredResult).
-    pub const MODELS_DESIRED: &str = "models.desired";
-    /// How new versions do on this node beside the ones before, and a person's word on it:
-    /// [`RolloutParams`](crate::RolloutParams) to [`RolloutResult`](crate::RolloutResult).
-    pub const MODELS_ROLLOUT: &str = "models.rollout";
-    /// Hands in a job. The params and results of all `jobs.` methods are JSON's, in MessagePack.
-    pub const JOBS_SUBMIT: &str = "jobs.submit";
-    /// One job, by its id.
-    pub const JOBS_GET: &str = "jobs.get";
-    /// The caller's jobs, the latest first.
-    pub const JOBS_LIST: &str = "jobs.list";
-    /// Cancels a job that has not ended.
-    pub const JOBS_CANCEL: &str = "jobs.cancel";
-    /// Has a job run again that failed or was cancelled.
-    pub const JOBS_RETRY: &str = "jobs.retry";
-    /// One job, once it has changed.
-    pub const JOBS_WATCH: &str = "jobs.watch";
-    /// A request about jobs, from the gateway that got it to the one that keeps them:
-    /// [`JobsRequest`](crate::JobsRequest) to [`JobsAnswer`](crate::JobsAnswer).
-    pub const JOBS_FORWARD: &str = "jobs.forward";
-    /// A connection with the server here that keeps copies of jobs: [`EngineConnectParams`](crate::EngineConnectParams) to `{}`,
-    /// then the stream carries its bytes.
-    pub const JOBS_ENGINE_CONNECT: &str = "jobs.engine.connect";
-    /// Asks another gateway for a part of an upstream's daily budget; `docs/PROTOCOL.md` has its params and result.
-    pub const BUDGET_BORROW: &str = "budget.borrow";
-    /// What a member says of itself: [`MemberState`](super::MemberState).
-    pub const MEMBER_STATE: &str = "member.state";
-    /// Finishes what runs here, takes nothing new, leaves the cluster and ends: as SIGTERM. `{}` to `{}`, at once.
-    pub const MEMBER_DRAIN: &str = "member.drain";
-    /// Takes no new work here, until `member.undrain`, a new start included. `{}` to `{}`.
-    pub const MEMBER_CORDON: &str = "member.cordon";
-    /// Takes work again. `{}` to `{}`.
-    pub const MEMBER_UNDRAIN: &str = "member.undrain";
-    /// Settings that an administrator pushes: [`SettingsParams`](crate::SettingsParams) to
-    /// [`SettingsResult`](crate::SettingsResult).
-    pub const MEMBER_SETTINGS: &str = "member.settings";
-    /// The members as this one sees them: [`MembersResult`](super::MembersResult).
-    pub const CLUSTER_MEMBERS: &str = "cluster.members";
-    /// The same as a streamed result: one [`MembersResult`](super::MembersResult) at once and one at each change, until
-    /// the caller cancels.
-    pub const CLUSTER_WATCH: &str = "cluster.watch";
-    /// What a gateway's own callers had models do in the last hour: `{}` to [`ActivityResult`](crate::ActivityResult).
-    pub const GATEWAY_ACTIVITY: &str = "gateway.activity";
-    /// What a gateway has admitted under its rate limits: `{}` to [`UsageReport`](crate::UsageReport).
-    pub const GATEWAY_USAGE: &str = "gateway.usage";
-    /// A summary of the cluster: [`ClusterStatus`](super::ClusterStatus).
-    pub const CLUSTER_STATUS: &str = "cluster.status";
-    /// The state and the counts of a gateway's upstreams and routes.
-    pub const UPSTREAMS_LIST: &str = "upstreams.list";
-    /// Has a gateway send a test request to the targets of its routes.
-    pub const UPSTREAMS_CHECK: &str = "upstreams.check";
-    /// A new certificate for the caller, which it asks of a member with the authority's key:
-    /// [`RenewParams`](crate::RenewParams) to [`Enrolled`](crate::Enrolled).
-    pub const CERTS_RENEW: &str = "certs.renew";
-    /// A certificate for HTTPS with names that clients dial, asked of a member with the authority's key:
-    /// [`WebParams`](crate::WebParams) to [`Enrolled`](crate::Enrolled).
-    pub const CERTS_WEB: &str = "certs.web";
-    /// Whom the cluster trusts, as the asked member knows it: [`SignedTrust`](crate::SignedTrust).
-    pub const TRUST_GET: &str = "trust.get";
-    /// A first certificate for a token. Not a call between members: a method of the protocol `lineside-join/1`.
-    /// [`JoinParams`](crate::JoinParams) to [`Enrolled`](crate::Enrolled).
-    pub const ENROL_JOIN: &str = "enrol.join";
-    /// The same for a certificate that is over: [`RenewExpiredParams`](crate::RenewExpiredParams) to the same.
-    pub const ENROL_RENEW: &str = "enrol.renew";
-    /// Notification: the caller no longer wants the call with this id. [`CancelParams`](super::CancelParams).
-    pub const CANCEL: &str = "$/cancelRequest";
-}
 
 /// What accompanies every request: how long, which try, whose trace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -307,6 +189,7 @@ pub struct InferResult {
 
 /// An input or output of a model, as its file declares it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TensorSpec {
     /// Its name.
     pub name: String,
@@ -318,6 +201,7 @@ pub struct TensorSpec {
 
 /// What a model version can do now; Triton's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ModelState {
     /// Being loaded.
@@ -345,6 +229,7 @@ impl ModelState {
 
 /// One version of a model on one node (from a gateway: in the cluster).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelInfo {
     /// Its name.
     pub name: ModelName,
@@ -384,6 +269,7 @@ pub struct ModelParams {
 
 /// The result of `models.list`, `models.load` and `models.unload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelsResult {
     /// The models, by name and version.
     pub models: Vec<ModelInfo>,
@@ -543,6 +429,7 @@ pub const PROTOCOL_VERSION: u16 = 1;
 
 /// One line of the member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MemberRow"))]
 #[serde(remote = "Self")]
 pub struct MemberRow {
     /// Its id.
@@ -551,14 +438,17 @@ pub struct MemberRow {
     pub name: String,
     /// Where it listens for members.
     #[serde(with = "crate::address")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub address: SocketAddr,
     /// `alive`, `suspect`, `down` or `left`.
+    #[cfg_attr(feature = "schema", schemars(extend("enum" = ["alive", "suspect", "down", "left"])))]
     pub state: String,
     /// Its role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
     /// What it said of itself last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<serde_json::Map<String, serde_json::Value>>"))]
     pub member: Option<MemberState>,
     /// Milliseconds since it was last heard.
     pub seen_ms_ago: u64,
@@ -590,9 +480,11 @@ pub struct MemberRow {
     pub clock_ahead_ms: Option<i64>,
     /// Where another machine with the same node id was heard: a copied disk.
     #[serde(default, with = "crate::address::optional", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     pub double: Option<SocketAddr>,
     /// The addresses at which the answering member's last attempt to connect to it failed.
     #[serde(default, with = "crate::address::list", skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
     pub tried: Vec<SocketAddr>,
 }
 
@@ -625,6 +517,7 @@ impl MemberRow {
 
 /// The result of `cluster.members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MembersResult {
     /// The cluster.
     pub cluster: ClusterId,
@@ -636,6 +529,7 @@ pub struct MembersResult {
 
 /// The result of `cluster.status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterStatus {
     /// The cluster.
     pub cluster: ClusterId,
@@ -657,6 +551,7 @@ pub struct ClusterStatus {
 
 /// The result of `health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Health {
     /// Always true in an answer.
     pub live: bool,
@@ -677,3 +572,22 @@ pub struct CancelParams {
 /// The result of methods that have nothing to say, and the params of those that want nothing: an empty map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Empty {}
+
+impl InferParams {
+    /// Parameter: the longest time that the call may wait in a node's queue, in microseconds.
+    pub const QUEUE_TIMEOUT: &str = "queue_timeout_us";
+}
+
+impl CallContext {
+    /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.
+    /// No HTTP header can hold it.
+    pub const VIA_GATEWAY: &str = "\0gateway";
+}
+
+impl ModelInfo {
+    /// The limits of the model's image check, if it has one.
+    #[must_use]
+    pub fn image_limits(&self) -> Option<ImageLimits> {
+        self.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.image_check)
+    }
+}

@@ -124,6 +124,7 @@ id128!(
 
 /// What a certificate allows its holder to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Runs models. `lineside up`, which is node and gateway in one process, also has this role.
@@ -276,6 +277,11 @@ impl<'de> Deserialize<'de> for ModelVersion {
         from_text(deserializer)
     }
 }
+
+/// The number that matches an answer to its request, chosen by the caller, unique among its open calls on a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RequestId(pub u64);
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, FaultCode, ModelInfo};
+use crate::{Fault, FaultCode};
 
 /// How the message of a failed check begins. Its fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
 const FAILURE: &str = "the image check failed: ";
@@ -15,6 +15,7 @@ const NEAR_OF_RANGE: f32 = 0.25;
 
 /// What an image is like, in gray levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Measures {
     /// The mean.
     pub brightness: f32,
@@ -26,6 +27,7 @@ pub struct Measures {
 
 /// The limits of an image check. The default accepts every image.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImageLimits {
     /// The lowest of each measure.
@@ -87,12 +89,6 @@ impl Eq for ImageLimits {}
 impl ImageLimits {
     /// The highest gray level.
     pub const WHITE: f32 = 255.0;
-
-    /// Those of a listed model.
-    #[must_use]
-    pub fn of(model: &ModelInfo) -> Option<Self> {
-        model.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.image_check)
-    }
 
     /// The limits that an image meets if it meets both.
     #[must_use]

@@ -14,6 +14,7 @@
 mod activity;
 mod address;
 mod calls;
+mod clock;
 mod copies;
 mod decoders;
 mod desired;
@@ -27,37 +28,47 @@ mod jobs;
 mod keys;
 mod lists;
 mod message;
+pub mod method;
+mod part;
 mod payload;
 mod prediction;
 pub mod problem;
 mod renamed;
 mod rollout;
 mod sampling;
+#[cfg(feature = "schema")]
+mod schema;
 mod service;
 mod settings;
 mod split;
 mod standing;
 mod strict;
+pub mod summary;
+mod task;
+mod task_spec;
 mod tensor;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod text;
+mod trigger_kind;
 mod trust;
 mod usage;
+mod verdict;
 
 pub use activity::*;
 pub use calls::{
     CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadReport,
     MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState,
-    ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
+    ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec,
 };
+pub use clock::wall_clock;
 pub use copies::*;
 #[doc(hidden)]
 pub use decoders::instantiate_decoders;
 pub use desired::*;
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
-pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};
+pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, RequestId, Role};
 pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
 pub use keys::{
     API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX,
@@ -65,30 +76,33 @@ pub use keys::{
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};
 pub use message::{
-    BATCH_ENTRIES_MAX, EncodedFrame, InvalidMessage, Message, RequestId, check_document, decode_part,
-    shared_part,
+    BATCH_ENTRIES_MAX, EncodedFrame, InvalidMessage, Message, check_document, decode_part, shared_part,
 };
+pub use part::{PART_BYTES_MAX, PART_HEADER};
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
 pub use prediction::{TaskOutput, fingerprint, score_report, task_kind};
 pub use problem::{Diagnostic, Severity};
 pub use rollout::*;
 pub use sampling::{Sampling, whole};
 pub use service::{
-    BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EffectiveSetting, EngineInfo,
-    Isolation, ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, TaskInfo,
-    VersionPolicy,
+    BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EngineInfo, Isolation,
+    ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, VersionPolicy,
 };
 pub use settings::*;
 pub use split::{TENSORS_MAX, Tensor, into_payload, join_tensors, split_pieces, split_tensors};
 pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};
+pub use task::{EffectiveSetting, Task, TaskInfo};
+pub use task_spec::{InputMedia, TaskSpec};
 pub use tensor::{Datatype, InvalidTensor, RANK_MAX, Shape, bytes_elements, bytes_tensor};
 pub use text::{
     BEGUN_TOKENS_MAX, Dropped, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TEXT_REVISION,
     TextBegun, TextModel, TokenLogprob, ToolCall,
 };
+pub use trigger_kind::TriggerKind;
 pub use trust::{
     AUTHORITIES_MAX, CSR_BYTES_MAX, Enrolled, JoinParams, REVOKED_MAX, RenewExpiredParams, RenewParams,
     SignedTrust, TrustList, TrustSignature, TrustStamp, TrustedAuthority, WEB_NAMES_MAX, WebParams,
 };
 pub use usage::*;
+pub use verdict::{InvalidVerdict, Verdict};

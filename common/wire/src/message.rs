@@ -10,16 +10,12 @@ use crate::{
     CallContext, Executed, FRAME_HEAD_BYTES, Fault, FaultCode, FrameHead, FrameKind, PayloadBuilder,
     RunReport,
     fault::shortened,
+    ids::RequestId,
     strict::{self, DEPTH_MAX, InvalidDocument},
 };
 
 /// Most calls in one batch frame.
 pub const BATCH_ENTRIES_MAX: usize = 64;
-
-/// The number that matches an answer to its request, chosen by the caller, unique among its open calls on a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct RequestId(pub u64);
 
 /// Why a document is no message. The frame's borders are intact, so the stream goes on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

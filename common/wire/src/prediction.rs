@@ -42,6 +42,7 @@ pub mod score_report {
 
 /// What the results of a task hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TaskOutput {
     /// How many different labels it has; 0 where they have no names.

@@ -6,6 +6,7 @@ use crate::{ModelName, ModelVersion};
 
 /// How far a new version is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutState {
     /// It takes a part of the calls, or copies of them.
@@ -30,6 +31,7 @@ impl RolloutState {
 
 /// What a node tells of the rollout of a version. What one node has decided holds for all that have the same content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RolloutInfo {
     /// How far it is.
     pub state: RolloutState,

@@ -4,63 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    CallContext, InferParams, ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel,
-};
-
-impl InferParams {
-    /// Parameter: the longest time that the call may wait in a node's queue, in microseconds.
-    pub const QUEUE_TIMEOUT: &str = "queue_timeout_us";
-}
-
-impl CallContext {
-    /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.
-    /// No HTTP header can hold it.
-    pub const VIA_GATEWAY: &str = "\0gateway";
-}
-
-/// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
-/// model's settings say.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Task {
-    /// An image, a text or a table to labels, boxes, scores and a verdict. The one input is one element of BYTES:
-    /// [`Task::IMAGE`], a JPEG, PNG, BMP or TIFF file, or [`Task::DOCUMENT`], which is JSON, CSV or plain text. The one output
-    /// is [`Task::PREDICTION`], one element of BYTES: a JSON document.
-    Predict,
-    /// Texts to vectors. The one input is [`Task::TEXT`], BYTES of shape `[n]`, or [`Task::TOKENS`]. The outputs are
-    /// [`Task::EMBEDDING`], FP32 of shape `[n, d]`, and [`Task::TOKEN_COUNT`], UINT32 of shape `[n]`.
-    Embed,
-}
-
-impl Task {
-    /// Input of [`Task::Predict`].
-    pub const IMAGE: &str = "image";
-    /// Input of [`Task::Predict`] for a model of texts or tables.
-    pub const DOCUMENT: &str = "document";
-    /// Optional parameter of [`Task::DOCUMENT`]: its media type. Without it, the first bytes decide.
-    pub const CONTENT_TYPE: &str = "content_type";
-    /// Output of [`Task::Predict`].
-    pub const PREDICTION: &str = "prediction";
-    /// Input of [`Task::Embed`].
-    pub const TEXT: &str = "text";
-    /// Another input of [`Task::Embed`]: BYTES of shape `[n]`, each element the ids of one text's tokens as
-    /// little-endian `u32`s.
-    pub const TOKENS: &str = "tokens";
-    /// Output of [`Task::Embed`].
-    pub const EMBEDDING: &str = "embedding";
-    /// Output of [`Task::Embed`]: the tokens of each text.
-    pub const TOKEN_COUNT: &str = "token_count";
-
-    /// Its name, as in a document.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Predict => "predict",
-            Self::Embed => "embed",
-        }
-    }
-}
+use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel, task::TaskInfo};
 
 /// The params of `models.load` and `models.unload` where a gateway is asked, which asks the nodes. A node reads the
 /// first two members, as [`ModelParams`](crate::ModelParams).
@@ -79,6 +23,7 @@ pub struct ChangeParams {
 /// What a gateway answers to `models.load` and `models.unload`: [`ModelsResult`](crate::ModelsResult) with what became
 /// of it on each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChangeResult {
     /// The model's versions as the cluster has them afterwards.
     pub models: Vec<ModelInfo>,
@@ -88,6 +33,7 @@ pub struct ChangeResult {
 
 /// What became of a change on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeChange {
     /// Which node.
     pub node: NodeId,
@@ -105,6 +51,7 @@ pub struct NodeChange {
 
 /// How often something was done, and how long it took together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Spent {
     /// How often it happened.
     pub count: u64,
@@ -114,6 +61,7 @@ pub struct Spent {
 
 /// Runs of one batch size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchStatistics {
     /// Rows of one run.
     pub batch_size: u64,
@@ -128,6 +76,7 @@ pub struct BatchStatistics {
 /// What one version of a model has done since it was loaded first; a reload keeps it, an unload ends it. Triton's
 /// names. From a gateway, the sum over the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelStatistics {
     /// Which model.
     pub name: ModelName,
@@ -195,6 +144,7 @@ pub struct StatisticsParams {
 
 /// The result of `models.statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatisticsResult {
     /// By name and version.
     pub models: Vec<ModelStatistics>,
@@ -202,6 +152,7 @@ pub struct StatisticsResult {
 
 /// How a node runs one version of a model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EngineInfo {
     /// SHA-256 of the model's files, in hexadecimal digits: of `model.onnx` alone, or, where it has external data, of the
     /// list of all its files' hashes.
@@ -279,47 +230,9 @@ impl EngineInfo {
     pub const WASM: &str = "wasm";
 }
 
-/// A task of a loaded model.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskInfo {
-    /// Its section in `model.toml`, which decides what a request holds: one of the constants of this type.
-    pub section: String,
-    /// What it does, such as `object detection`: one of [`task_kind`](crate::task_kind).
-    pub kind: String,
-    /// The settings that it runs with.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub settings: Vec<EffectiveSetting>,
-    /// What its results hold; absent where a list has no room for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub output: Option<TaskOutput>,
-}
-
-impl TaskInfo {
-    /// [`Task::Predict`] of an image.
-    pub const PREDICT: &str = "predict";
-    /// [`Task::Embed`].
-    pub const EMBED: &str = "embed";
-    /// [`Task::Predict`] of texts: labels or named entities.
-    pub const CLASSIFY: &str = "classify";
-    /// [`Task::Predict`] of a query and documents.
-    pub const RERANK: &str = "rerank";
-    /// [`Task::Predict`] of JSON records or CSV.
-    pub const TABLE: &str = "table";
-}
-
-/// A setting that a task runs with.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EffectiveSetting {
-    /// With its section: `predict.mean`.
-    pub key: String,
-    /// In TOML; a long one is truncated.
-    pub value: String,
-    /// Where it came from: `model.toml`, another file, or `default`.
-    pub origin: String,
-}
-
 /// What a model's files say for clients alone: it is told as it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeclaredInfo {
     /// Whether it says that the first dimension is one like the others (`max_batch_size: 0`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -345,6 +258,7 @@ impl DeclaredInfo {
 
 /// Why a node runs a version in a process of its own: one that it may end without harm to anything else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Isolation {
     /// How an input has ended such a process, for example `signal 8, SIGFPE`. Absent where the version is only suspected: it
     /// ran when a node's process died.
@@ -357,6 +271,7 @@ pub struct Isolation {
 
 /// Which versions of a model serve, of those that a node's repository holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum VersionPolicy {
     /// Every version that is there.
@@ -384,6 +299,7 @@ impl fmt::Display for VersionPolicy {
 
 /// How a node joins requests for one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchingInfo {
     /// Most rows of one run.
     pub max_size: u32,

@@ -245,6 +245,7 @@ pub enum FinishReason {
 /// What a language model can do.
 #[expect(clippy::struct_excessive_bools, reason = "independent capabilities, each a field on the wire")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TextModel {
     /// Most tokens of a prompt and its answer.
     pub context: u32,

@@ -18,7 +18,7 @@ use crate::samples;
 
 const DOCUMENT: &str = include_str!("../../../docs/PROTOCOL.md");
 const FRAMES: &str = include_str!("samples/frames.md");
-const CALLS: &str = include_str!("../src/calls.rs");
+const METHODS: &str = include_str!("../src/method.rs");
 const ROLES: &str = include_str!("../../../certs/src/roles.rs");
 const CLOSE_CODES: &str = include_str!("../../mesh/src/error.rs");
 
@@ -117,7 +117,7 @@ fn the_table_of_datatypes_is_the_one_in_the_code() {
 fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
     let told = table("method", "may be called by", "params");
     let named: BTreeSet<_> = told.iter().map(|row| row[0].as_str()).collect();
-    let mut constants: BTreeMap<_, _> = constants(CALLS).chain(constants(ROLES)).collect();
+    let mut constants: BTreeMap<_, _> = constants(METHODS).chain(constants(ROLES)).collect();
     assert_eq!(constants.get("HELLO"), Some(&method::HELLO), "the constants were not found");
     // The methods of another protocol: nobody with a role calls them.
     assert_eq!(constants.remove("ENROL_JOIN"), Some(method::ENROL_JOIN));

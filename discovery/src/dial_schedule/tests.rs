@@ -33,7 +33,7 @@ impl Scheduled {
         std::iter::from_fn(|| self.dial()).collect()
     }
 
-    fn end(&mut self, dial: Dial, answer: Answer) -> Verdict {
+    fn end(&mut self, dial: Dial, answer: Answer) -> DialOutcome {
         self.schedule.ended(dial, answer, self.now)
     }
 
@@ -174,7 +174,7 @@ fn where_somebody_else_was_nobody_is_looked_for_for_a_while() {
     let mut cluster = Scheduled::new();
     cluster.schedule.hint(node(2), &[address(2)], cluster.now);
     let dial = cluster.dial().unwrap();
-    assert_eq!(cluster.end(dial, Answer::Member(node(3))), Verdict::WrongIdentity);
+    assert_eq!(cluster.end(dial, Answer::Member(node(3))), DialOutcome::WrongIdentity);
     let interval = cluster.schedule.next_wake(|_| false).unwrap() - cluster.now;
     assert!(interval >= QUARANTINE, "{interval:?}");
     // Named again, it stays in quarantine all the same.
@@ -191,7 +191,7 @@ fn a_peer_that_is_no_member_is_left_alone_for_a_while() {
     let mut cluster = Scheduled::new();
     cluster.schedule.seeds(&[address(2)], cluster.now);
     let dial = cluster.dial().unwrap();
-    assert_eq!(cluster.end(dial, Answer::NoMember), Verdict::NoMember);
+    assert_eq!(cluster.end(dial, Answer::NoMember), DialOutcome::NoMember);
     assert!(cluster.schedule.next_wake(|_| false).unwrap() - cluster.now >= QUARANTINE);
 }
 
@@ -203,7 +203,7 @@ fn a_member_does_not_dial_itself_twice() {
     cluster.schedule.hint(node(OWN), &[address(OWN)], cluster.now);
     let dials = cluster.dials();
     assert_eq!(dials, [Dial { address: other_name, expect: None }]);
-    assert_eq!(cluster.end(dials[0], Answer::Member(node(OWN))), Verdict::Ourselves);
+    assert_eq!(cluster.end(dials[0], Answer::Member(node(OWN))), DialOutcome::Ourselves);
     assert_eq!(cluster.schedule.next_wake(|_| false), None);
 }
 
@@ -215,7 +215,7 @@ fn where_our_own_id_is_said_to_live_is_dialled_although_we_are_here() {
     cluster.schedule.hint(node(OWN), &[address(9)], cluster.now);
     let dial = Dial { address: address(9), expect: Some(node(OWN)) };
     assert_eq!(cluster.dials(), [dial]);
-    assert_eq!(cluster.end(dial, Answer::Double), Verdict::Double);
+    assert_eq!(cluster.end(dial, Answer::Double), DialOutcome::Double);
     // Named again as often as it likes, it is dialled every five seconds.
     let mut dials = 0;
     for _ in 0..120 {
@@ -253,7 +253,7 @@ fn a_place_where_we_were_is_dialled_again_after_we_moved() {
     let mut cluster = Scheduled::new();
     cluster.schedule.seeds(&[address(9)], cluster.now);
     let dials = cluster.dials();
-    assert_eq!(cluster.end(dials[0], Answer::Member(node(OWN))), Verdict::Ourselves);
+    assert_eq!(cluster.end(dials[0], Answer::Member(node(OWN))), DialOutcome::Ourselves);
     cluster.pass(60);
     assert_eq!(cluster.dials(), []);
     cluster.schedule.own_address(address(77));

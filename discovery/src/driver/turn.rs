@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Driver, Event, MdnsEvent, TaskResult};
 use crate::{
     Counters, GossipCounters, GreetError, MEMBERS_MAX,
-    dial_schedule::{Answer, Dial, Verdict},
+    dial_schedule::{Answer, Dial, DialOutcome},
     gossip::{Input, Output},
 };
 
@@ -92,19 +92,19 @@ impl Driver {
         let reason = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let address = dial.address;
         match self.schedule.ended(dial, answer, now) {
-            Verdict::Reached => {
+            DialOutcome::Reached => {
                 self.counters.dials_good += 1;
                 if let Ok(Some(state)) = result {
                     return Input::Met(Box::new(state));
                 }
             }
-            Verdict::Double => {
+            DialOutcome::Double => {
                 if let Ok(Some(state)) = result {
                     return Input::Met(Box::new(state));
                 }
             }
-            Verdict::Ourselves => tracing::debug!(%address, "a seed is this member itself"),
-            Verdict::WrongIdentity => {
+            DialOutcome::Ourselves => tracing::debug!(%address, "a seed is this member itself"),
+            DialOutcome::WrongIdentity => {
                 self.counters.dials_wrong_identity += 1;
                 if dial.expect.is_none() {
                     tracing::warn!(%address, reason, "the host at a seed's address is not a member of this cluster");
@@ -112,13 +112,13 @@ impl Driver {
                     tracing::debug!(%address, reason, "somebody else than expected was at an address");
                 }
             }
-            Verdict::NoMember => {
+            DialOutcome::NoMember => {
                 self.counters.dials_no_member += 1;
                 if dial.expect.is_none() {
                     tracing::warn!(%address, "the peer at a seed address is a client, not a member");
                 }
             }
-            Verdict::Failed(times) => {
+            DialOutcome::Failed(times) => {
                 self.counters.dials_failed += 1;
                 if dial.expect.is_none() && times == SEED_FAILURES_TOLD {
                     tracing::warn!(%address, %reason, "a seed cannot be reached; retrying");

@@ -17,94 +17,96 @@ fn address(n: u8) -> SocketAddr {
 }
 
 /// Whether both machines name the other.
-fn both_know(floor: &Floor) -> bool {
-    floor.machines[&2].double_of(2) == Some(address(COPY))
-        && floor.machines[&COPY].double_of(2) == Some(address(2))
+fn both_know(cluster: &TestCluster) -> bool {
+    cluster.machines[&2].double_of(2) == Some(address(COPY))
+        && cluster.machines[&COPY].double_of(2) == Some(address(2))
 }
 
-fn renewals(floor: &Floor) -> u32 {
-    floor.machines.values().map(|machine| machine.renewals).sum()
+fn renewals(cluster: &TestCluster) -> u32 {
+    cluster.machines.values().map(|machine| machine.renewals).sum()
 }
 
 /// What holds once both know of each other: the same one of them takes part, neither begins another epoch, a person
 /// hears of it once a minute, and when one has ended, the other takes part within seconds.
-fn live_in_peace(floor: &mut Floor) {
-    let told = |floor: &Floor, n: u8| floor.machines[&n].doubles.len();
-    let taking_part = |floor: &Floor| {
-        let third = floor.running().find(|machine| machine.own.node != node(2))?;
+fn live_in_peace(cluster: &mut TestCluster) {
+    let told = |cluster: &TestCluster, n: u8| cluster.machines[&n].doubles.len();
+    let taking_part = |cluster: &TestCluster| {
+        let third = cluster.running().find(|machine| machine.own.node != node(2))?;
         third.view.member(node(2)).map(|row| (row.address, row.epoch, row.standing))
     };
     // Whoever is passed over hears nobody, finds itself slow, and gives the others five times as long as usual.
-    floor.pass(Duration::from_secs(30));
-    let renewals_before = renewals(floor);
-    let dials_before = [2, COPY].map(|n| floor.machines[&n].dials);
-    let row_before = taking_part(floor);
-    let told_before = [2, COPY].map(|n| told(floor, n));
+    cluster.pass(Duration::from_secs(30));
+    let renewals_before = renewals(cluster);
+    let dials_before = [2, COPY].map(|n| cluster.machines[&n].dials);
+    let row_before = taking_part(cluster);
+    let told_before = [2, COPY].map(|n| told(cluster, n));
     for _ in 0..120 {
-        floor.pass(Duration::from_secs(1));
-        assert!(both_know(floor), "a machine forgot its double while it was there");
+        cluster.pass(Duration::from_secs(1));
+        assert!(both_know(cluster), "a machine forgot its double while it was there");
     }
-    assert_eq!(renewals(floor), renewals_before, "they go on declaring each other dead");
-    assert_eq!(taking_part(floor), row_before, "they take turns");
+    assert_eq!(renewals(cluster), renewals_before, "they go on declaring each other dead");
+    assert_eq!(taking_part(cluster), row_before, "they take turns");
     assert!(row_before.is_none_or(|(.., standing)| standing == Standing::Alive), "neither takes part");
     for (n, (dials, before)) in [2, COPY].into_iter().zip(dials_before.into_iter().zip(told_before)) {
-        let machine = &floor.machines[&n];
+        let machine = &cluster.machines[&n];
         // One that is alone asks each of those who were there last every 10 s.
         assert!(machine.dials - dials <= 130, "machine {n}: {} dials in two minutes", machine.dials - dials);
         assert!((1..=3).contains(&(machine.doubles.len() - before)), "machine {n}: {:?}", machine.doubles);
         assert!(machine.gossip.counters().doubles_met > 0);
     }
-    floor.kill(COPY);
-    let count = u8::try_from(floor.running().count()).unwrap();
-    floor.until(15, "the machine that stays takes part", |floor| {
-        floor.machines[&2].double_of(2).is_none() && floor.all_see(count)
+    cluster.kill(COPY);
+    let count = u8::try_from(cluster.running().count()).unwrap();
+    cluster.until(15, "the machine that stays takes part", |cluster| {
+        cluster.machines[&2].double_of(2).is_none() && cluster.all_see(count)
     });
     // Others name the two for as long as one that was passed over may be silent.
-    floor.until(100, "the double is forgotten", |floor| floor.running().all(|m| m.double_of(2).is_none()));
-    floor.pass(Duration::from_secs(30));
-    assert!(floor.running().all(|machine| machine.double_of(2).is_none()), "it came back");
-    assert!(floor.all_see(count));
+    cluster
+        .until(100, "the double is forgotten", |cluster| cluster.running().all(|m| m.double_of(2).is_none()));
+    cluster.pass(Duration::from_secs(30));
+    assert!(cluster.running().all(|machine| machine.double_of(2).is_none()), "it came back");
+    assert!(cluster.all_see(count));
 }
 
 #[test]
 fn two_copies_that_share_a_seed_are_named_on_both_and_by_the_third() {
     for (seed, (epoch, copied)) in SEEDS.flat_map(|seed| EPOCHS.map(|epochs| (seed, epochs))) {
         let loss = if seed % 2 == 0 { 0.0 } else { 0.05 };
-        let mut floor = Floor::new(seed, loss);
-        floor.start(1, 3);
-        floor.start_with(2, state_of(2, epoch), &[1]);
-        floor.until(20, "the cluster forms", |floor| floor.all_see(2));
-        floor.start_copy(COPY, 2, copied, &[1]);
-        floor.until(30, "all three name the double", |floor| {
-            both_know(floor) && floor.machines[&1].double_of(2).is_some()
+        let mut cluster = TestCluster::new(seed, loss);
+        cluster.start(1, 3);
+        cluster.start_with(2, state_of(2, epoch), &[1]);
+        cluster.until(20, "the cluster forms", |cluster| cluster.all_see(2));
+        cluster.start_copy(COPY, 2, copied, &[1]);
+        cluster.until(30, "all three name the double", |cluster| {
+            both_know(cluster) && cluster.machines[&1].double_of(2).is_some()
         });
         assert!(
-            renewals(&floor) <= 16,
+            renewals(&cluster) <= 16,
             "seed {seed}, epochs {epoch} and {copied}: {} renewals",
-            renewals(&floor)
+            renewals(&cluster)
         );
-        assert_eq!(floor.machines[&1].renewals, 0);
-        live_in_peace(&mut floor);
+        assert_eq!(cluster.machines[&1].renewals, 0);
+        live_in_peace(&mut cluster);
     }
 }
 
 #[test]
 fn two_copies_that_start_together_are_named_in_a_larger_cluster_that_loses_packets() {
     for (seed, (epoch, copied)) in (0..2).flat_map(|seed| EPOCHS.map(|epochs| (seed, epochs))) {
-        let mut floor = Floor::new(seed, 0.05);
+        let mut cluster = TestCluster::new(seed, 0.05);
         for n in [1, 3, 4, 5, 6, 7, 8] {
-            floor.start(n, 3);
-            floor.greet(n, 1);
+            cluster.start(n, 3);
+            cluster.greet(n, 1);
         }
-        floor.start_with(2, state_of(2, epoch), &[1]);
-        floor.start_copy(COPY, 2, copied, &[5]);
-        let took = floor.until(30, "both name the other, and some third the double", |floor| {
-            both_know(floor) && floor.running().filter(|machine| machine.double_of(2).is_some()).count() > 2
+        cluster.start_with(2, state_of(2, epoch), &[1]);
+        cluster.start_copy(COPY, 2, copied, &[5]);
+        let took = cluster.until(30, "both name the other, and some third the double", |cluster| {
+            both_know(cluster)
+                && cluster.running().filter(|machine| machine.double_of(2).is_some()).count() > 2
         });
         assert!(took < Duration::from_secs(15), "seed {seed}, epochs {epoch} and {copied}: it took {took:?}");
-        let others = floor.machines.iter().filter(|(n, _)| ![2, COPY].contains(n));
+        let others = cluster.machines.iter().filter(|(n, _)| ![2, COPY].contains(n));
         assert_eq!(others.map(|(_, machine)| machine.renewals).sum::<u32>(), 0, "seed {seed}: others paid");
-        live_in_peace(&mut floor);
+        live_in_peace(&mut cluster);
     }
 }
 
@@ -112,15 +114,15 @@ fn two_copies_that_start_together_are_named_in_a_larger_cluster_that_loses_packe
 fn two_copies_alone_are_named_by_an_mdns_record_that_one_of_them_hears() {
     for (seed, (epoch, copied)) in SEEDS.flat_map(|seed| EPOCHS.map(|epochs| (seed, epochs))) {
         for hears in [2, COPY] {
-            let mut floor = Floor::new(seed, 0.05);
-            floor.start(2, epoch);
-            floor.start_copy(COPY, 2, copied, &[]);
+            let mut cluster = TestCluster::new(seed, 0.05);
+            cluster.start(2, epoch);
+            cluster.start_copy(COPY, 2, copied, &[]);
             // Its own record comes back too, and where nobody is.
-            let now = floor.now;
-            floor.machine(hears).schedule.hint(node(2), &[address(2), address(77), address(COPY)], now);
-            floor.tell(hears, Input::Wake);
-            floor.until(30, "both name the other", both_know);
-            live_in_peace(&mut floor);
+            let now = cluster.now;
+            cluster.machine(hears).schedule.hint(node(2), &[address(2), address(77), address(COPY)], now);
+            cluster.tell(hears, Input::Wake);
+            cluster.until(30, "both name the other", both_know);
+            live_in_peace(&mut cluster);
         }
     }
 }
@@ -129,55 +131,55 @@ fn two_copies_alone_are_named_by_an_mdns_record_that_one_of_them_hears() {
 fn two_copies_alone_are_named_when_one_is_the_others_seed() {
     for (seed, (epoch, copied)) in SEEDS.flat_map(|seed| EPOCHS.map(|epochs| (seed, epochs))) {
         for (seeds, of_copy) in [(&[COPY][..], &[2][..]), (&[COPY], &[]), (&[], &[2])] {
-            let mut floor = Floor::new(seed, 0.05);
-            floor.start_with(2, state_of(2, epoch), seeds);
-            floor.pass(Duration::from_secs(40));
-            floor.start_copy(COPY, 2, copied, of_copy);
-            floor.until(30, "both name the other", both_know);
-            live_in_peace(&mut floor);
+            let mut cluster = TestCluster::new(seed, 0.05);
+            cluster.start_with(2, state_of(2, epoch), seeds);
+            cluster.pass(Duration::from_secs(40));
+            cluster.start_copy(COPY, 2, copied, of_copy);
+            cluster.until(30, "both name the other", both_know);
+            live_in_peace(&mut cluster);
         }
     }
 }
 
 #[test]
 fn a_double_that_restarts_with_its_next_count_is_still_one() {
-    let mut floor = Floor::new(1, 0.0);
-    floor.start(1, 3);
-    floor.start_with(2, state_of(2, 5), &[1]);
-    floor.start_copy(COPY, 2, 5, &[1]);
-    floor.until(30, "both name the other", both_know);
-    let later = floor.machines[&COPY].own.epoch + 1;
-    floor.start_copy(COPY, 2, later, &[1]);
-    floor.until(30, "both name the other again", both_know);
-    live_in_peace(&mut floor);
+    let mut cluster = TestCluster::new(1, 0.0);
+    cluster.start(1, 3);
+    cluster.start_with(2, state_of(2, 5), &[1]);
+    cluster.start_copy(COPY, 2, 5, &[1]);
+    cluster.until(30, "both name the other", both_know);
+    let later = cluster.machines[&COPY].own.epoch + 1;
+    cluster.start_copy(COPY, 2, later, &[1]);
+    cluster.until(30, "both name the other again", both_know);
+    live_in_peace(&mut cluster);
 }
 
 #[test]
 fn neither_a_restart_nor_another_address_makes_a_double() {
     for (seed, epoch) in SEEDS.flat_map(|seed| [(seed, 1), (seed, 5)]) {
-        let mut floor = Floor::new(seed, 0.05);
+        let mut cluster = TestCluster::new(seed, 0.05);
         for n in 1..=4 {
-            floor.start(n, epoch);
-            floor.greet(n, 1);
+            cluster.start(n, epoch);
+            cluster.greet(n, 1);
         }
-        floor.until(20, "the cluster forms", |floor| floor.all_see(4));
+        cluster.until(20, "the cluster forms", |cluster| cluster.all_see(4));
         // By DHCP while it runs, there and back again.
         for place in [77, 78, 2] {
-            floor.change(2, |own| own.address = address(place));
-            floor.pass(Duration::from_secs(7));
+            cluster.change(2, |own| own.address = address(place));
+            cluster.pass(Duration::from_secs(7));
         }
         // A restart at once and one after it was declared down, at the same place, at another, and at the first again.
         for (restart, (place, off)) in [(2, 0), (2, 30), (77, 0), (78, 30), (2, 0)].into_iter().enumerate() {
-            floor.kill(2);
-            floor.pass(Duration::from_secs(off));
-            let next = floor.machine(2).own.epoch + 1;
-            floor.start_at(2, next, address(place));
-            floor.greet(2, 1);
+            cluster.kill(2);
+            cluster.pass(Duration::from_secs(off));
+            let next = cluster.machine(2).own.epoch + 1;
+            cluster.start_at(2, next, address(place));
+            cluster.greet(2, 1);
             let what = format!("it is back, restart {restart}");
-            floor.until(30, &what, |floor| floor.all_see(4));
-            floor.pass(Duration::from_secs(20));
+            cluster.until(30, &what, |cluster| cluster.all_see(4));
+            cluster.pass(Duration::from_secs(20));
         }
-        for machine in floor.machines.values() {
+        for machine in cluster.machines.values() {
             assert!(machine.doubles.is_empty(), "seed {seed}: {:?}", machine.doubles);
             assert_eq!(machine.double_of(2), None);
             assert_eq!(machine.gossip.counters().doubles_met, 0);
@@ -187,36 +189,36 @@ fn neither_a_restart_nor_another_address_makes_a_double() {
 
 #[test]
 fn who_meets_itself_by_another_way_meets_no_double() {
-    let mut floor = Floor::formed(2, 1, 0.0);
-    let before = floor.machine(2).own.clone();
-    floor.tell(2, Input::Met(Box::new(before.clone())));
+    let mut cluster = TestCluster::formed(2, 1, 0.0);
+    let before = cluster.machine(2).own.clone();
+    cluster.tell(2, Input::Met(Box::new(before.clone())));
     // A connection with ourselves that stands tells the address that we had when it was made.
-    floor.change(2, |own| own.address = address(77));
-    floor.tell(2, Input::Met(Box::new(before)));
-    let now = floor.machine(2).own.clone();
-    floor.tell(2, Input::Met(Box::new(now)));
-    floor.pass(Duration::from_secs(5));
-    let machine = floor.machine(2);
+    cluster.change(2, |own| own.address = address(77));
+    cluster.tell(2, Input::Met(Box::new(before)));
+    let now = cluster.machine(2).own.clone();
+    cluster.tell(2, Input::Met(Box::new(now)));
+    cluster.pass(Duration::from_secs(5));
+    let machine = cluster.machine(2);
     assert!(machine.doubles.is_empty() && machine.double_of(2).is_none());
 }
 
 #[test]
 fn a_false_claim_about_our_id_has_some_addresses_dialled_and_no_more() {
-    let mut floor = Floor::formed(3, 1, 0.0);
+    let mut cluster = TestCluster::formed(3, 1, 0.0);
     // Machine 3 says for two minutes that machine 2 is where nobody is, where machine 1 is, and at ever new places.
     for round in 0..240_u32 {
-        let epoch = floor.machine(2).own.epoch;
+        let epoch = cluster.machine(2).own.epoch;
         let place = |n: u32| SocketAddr::from(([10, 7, u8::try_from(n % 250).unwrap(), 1], 7443));
         let claims = [address(77), address(1), place(round), place(round + 100)];
         let members = claims.map(|address| Member::alive(Identity { address, ..identity(2, epoch - 1) }));
         let bytes = packet(&identity(3, 1), &identity(2, epoch), Message::Gossip, members.to_vec());
-        floor.tell(2, Input::Packet { from: node(3), bytes });
-        floor.pass(Duration::from_millis(500));
+        cluster.tell(2, Input::Packet { from: node(3), bytes });
+        cluster.pass(Duration::from_millis(500));
     }
-    let machine = floor.machine(2);
+    let machine = cluster.machine(2);
     assert!(machine.doubles.is_empty(), "an invention was named: {:?}", machine.doubles);
     let dials = usize::try_from(machine.dials).unwrap();
     assert!((2..=12 * DOUBTS_MAX).contains(&dials), "{dials} dials in two minutes");
     assert_eq!(machine.renewals, 0);
-    assert!(floor.all_see(3));
+    assert!(cluster.all_see(3));
 }

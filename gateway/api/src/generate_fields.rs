@@ -4,16 +4,16 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
 use lineside_gateway_core::{
-    body::Reservation,
-    bounded::Object,
-    encoding,
     errors::{Rejection, invalid},
     inference::{
         FIELDS_MAX, Field, Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel,
         PROMPT_FIELDS, Prompt,
     },
-    lenient::repair_surrogates,
-    response::{HttpResponse, event},
+    json::{bounded::Object, encoding, lenient::repair_surrogates},
+    transport::{
+        body::Reservation,
+        response::{HttpResponse, event},
+    },
 };
 use lineside_wire::{Fault, ModelVersion};
 use serde::{Deserialize, Serialize};

@@ -6,16 +6,17 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_client::InferReply;
 use lineside_gateway_core::{
-    body::{Pieces, Reservation, detached},
-    encoding,
-    errors::{Rejection, unknown_model},
-    headers,
-    inference::Inferred,
-    models,
+    cluster::models,
+    dispatch::Inferred,
+    endpoints::Target,
+    errors::{Rejection, has_run, unknown_model},
+    json::encoding,
     request_context::RequestContext,
-    response::{HttpResponse, event},
-    route::Target,
-    shared::has_run,
+    transport::{
+        body::{Pieces, Reservation, detached},
+        headers,
+        response::{HttpResponse, event},
+    },
     worker_pool,
 };
 use lineside_wire::{Fault, FaultCode, ModelName, ModelState, ModelVersion};
@@ -123,7 +124,7 @@ pub fn generate<'a>(
 
 /// Encodes the response, which holds its memory reservation until it is sent.
 fn respond(inferred: Inferred, id: Option<&str>, form: &Form) -> Result<HttpResponse, Rejection> {
-    let Inferred { reply, mut room, flight } = inferred;
+    let Inferred { reply, mut room, flight, .. } = inferred;
     let (node, attempts) = (reply.report.node, reply.report.attempts);
     match written(reply, id, form, &mut room) {
         Ok(response) => Ok(response.holding(room).by(flight)),

@@ -18,18 +18,18 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, header};
 use lineside_gateway_core::{
-    body::detached,
+    dispatch::InferenceError,
+    endpoints::Target,
     errors::{Rejection, excerpt, invalid},
-    inference::{Inference, InferenceError, TaskBody, TaskRoute},
-    models::PredictKind,
-    observe,
+    inference::{Inference, TaskRoute},
     request_context::RequestContext,
-    response::HttpResponse,
-    route::{Target, query_pairs},
+    telemetry::observe,
+    transport::{body::detached, headers::part_number, query::query_pairs, response::HttpResponse},
 };
-use lineside_wire::{Parameter, Parameters};
+use lineside_wire::{Parameter, Parameters, TaskSpec};
 
 pub use params::PredictRequest;
+pub use prediction::Inspected;
 pub(crate) use prediction::document;
 use prediction::{Output, PredictCall};
 
@@ -67,7 +67,7 @@ pub fn answer<'a>(
             let part = input_part(&body, &content_type, &mut parameters)?;
             // Libraries label an image's part with any type, so only its bytes count.
             content_type =
-                if model.kind == Some(PredictKind::Image) { String::new() } else { part.content_type };
+                if model.spec.is_some_and(TaskSpec::takes_image) { String::new() } else { part.content_type };
             body = part.bytes;
         }
         let mut call = PredictCall::new(model, &content_type, detached(body), parameters)?;
@@ -79,7 +79,7 @@ pub fn answer<'a>(
     })
 }
 
-/// Runs a model on a station's image, and returns the JSON of `/predict`. `id` is that of the request in the log.
+/// Runs a model on a station's image. `id` is that of the request in the log.
 ///
 /// # Errors
 /// The model takes no images, or the call fails.
@@ -88,10 +88,10 @@ pub async fn of_image(
     id: &str,
     name: &str,
     image: Bytes,
-) -> Result<TaskBody, InferenceError> {
+) -> Result<Inspected, InferenceError> {
     inference.envelope.is_station = true;
     let model = inference.task_model(name, None, TaskRoute::Predict)?;
-    if model.kind.is_some_and(|kind| kind != PredictKind::Image) {
+    if model.spec.is_some_and(|spec| !spec.takes_image()) {
         return Err(invalid(format!("the model {name} takes no images")).into());
     }
     let shared = inference.shared();
@@ -100,7 +100,7 @@ pub async fn of_image(
     let room = shared.bodies.reserve(0)?;
     let call = PredictCall::new(model, "", image, Parameters::new());
     let call = call.map_err(|rejection| invalid(rejection.message()))?;
-    call.run(inference, room, Output { only_verdict: false, keep_as }).await
+    call.inspect(inference, room, keep_as).await
 }
 
 /// The part of a form that holds the input; its other parts are parameters.
@@ -155,7 +155,7 @@ fn parameter(name: &str, value: &str) -> Option<Result<Parameter, Rejection>> {
             "0" | "false" => Ok(Parameter::Bool(false)),
             _ => Err(Rejection::bad_request("heatmap must be true or false")),
         }),
-        "part" => Some(observe::part_number(value).map(Parameter::Text).map_err(Rejection::from)),
+        "part" => Some(part_number(value).map(Parameter::Text).map_err(Rejection::from)),
         _ => None,
     }
 }

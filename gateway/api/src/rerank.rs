@@ -8,13 +8,13 @@ mod response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
-    auth::Permission,
-    body::Reservation,
+    admission::auth::Permission,
+    dispatch::InferenceError,
+    endpoints::RerankApi,
     errors::Rejection,
-    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskRoute, split_tag},
+    inference::{Inference, TaskBody, TaskInput, TaskRoute, split_tag},
     request_context::RequestContext,
-    response::HttpResponse,
-    route::{RerankApi, query_pairs},
+    transport::{body::Reservation, query::query_pairs, response::HttpResponse},
     worker_pool,
 };
 use lineside_wire::{Fault, Parameter, Parameters, Task};

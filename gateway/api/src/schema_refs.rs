@@ -1,4 +1,4 @@
-//! Schemas that are written by hand, as types: `#[schemars(with = "schema_refs::Spent")]` refers to the one of that name.
+//! Schemas that are written by hand, as types: `#[schemars(with = "schema_refs::Shape")]` refers to the one of that name.
 
 use std::borrow::Cow;
 
@@ -24,4 +24,4 @@ macro_rules! written {
     )*};
 }
 
-written! { BatchStatistics Data Datatype NodeChange Parameters Shape Spent TensorSpec }
+written! { Data Parameters Shape }

@@ -6,13 +6,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    bounded::Object,
-    encoding,
     errors::{Rejection, invalid},
     inference::{FIELDS_MAX, GenerationRequest, LanguageModel},
-    lenient::repair_surrogates,
+    json::{bounded::Object, encoding, lenient::repair_surrogates},
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::response::HttpResponse,
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, de::IgnoredAny};

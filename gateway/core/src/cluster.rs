@@ -1,5 +1,10 @@
 //! What the gateway asks of the cluster behind it.
 
+pub mod deadline;
+pub mod management;
+pub mod models;
+pub mod timeouts;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,10 +18,12 @@ use lineside_wire::{
     MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
     StatisticsResult, image_check::Measures, method,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{health::Check, management::Management};
+use crate::errors::Rejection;
+use management::Management;
 
 /// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests. Futures end at the deadline they
 /// are given.
@@ -331,7 +338,7 @@ pub struct PushOptions {
 }
 
 /// What a file has become.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PushedModel {
     /// The model's name.
     pub name: String,
@@ -387,7 +394,7 @@ impl Order {
 }
 
 /// A line that makes one machine a member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Invitation {
     /// The command to paste there, with its secret.
     pub line: String,
@@ -442,4 +449,64 @@ pub struct TrustReport {
     pub renewals_failed: u64,
     /// Number of the trust list that is in force.
     pub trust_number: u64,
+}
+
+/// One thing that must be so for a gateway to be ready.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    /// Its name: letters and dashes, the same in every release.
+    pub name: &'static str,
+    /// Why it is not so, for a person.
+    pub failure: Option<String>,
+    /// Whether a failure makes the gateway unready; else it is only told.
+    pub counts: bool,
+}
+
+impl Check {
+    /// A check with what came of it.
+    #[must_use]
+    pub fn new(name: &'static str, outcome: Result<(), String>) -> Self {
+        Self { name, failure: outcome.err(), counts: true }
+    }
+
+    /// A check that a person should know of, and that says nothing about work that this gateway can take.
+    #[must_use]
+    pub fn told(name: &'static str, outcome: Result<(), String>) -> Self {
+        Self { counts: false, ..Self::new(name, outcome) }
+    }
+
+    /// Why it makes the gateway unready, if it does.
+    #[must_use]
+    pub fn hindrance(&self) -> Option<&str> {
+        self.failure.as_deref().filter(|_| self.counts)
+    }
+}
+
+/// When a gateway that has just started is to be asked again for a model that it does not know, in milliseconds.
+const KNOWS_MORE_IN_MS: u64 = 500;
+
+/// The same fault; but a model that nobody is known to have is only not there yet for a gateway that does not know every
+/// member: clients take "not found" for the last word.
+pub fn known_so_far(cluster: &dyn Cluster, fault: Fault) -> Fault {
+    if fault.code != FaultCode::ModelNotFound || cluster.is_complete() {
+        return fault;
+    }
+    let text = format!(
+        "this gateway has just started and still looks for nodes; as far as it knows now: {}",
+        fault.message
+    );
+    Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(KNOWS_MORE_IN_MS)
+}
+
+impl Rejection {
+    /// As [`known_so_far`].
+    pub fn known_so_far(self, cluster: &dyn Cluster) -> Self {
+        if self.name() != FaultCode::ModelNotFound.name() || cluster.is_complete() {
+            return self;
+        }
+        let fault = known_so_far(cluster, Fault::new(FaultCode::ModelNotFound, self.message()));
+        let mut rejection = Self::from(fault);
+        (rejection.node, rejection.attempts) = (self.node, self.attempts);
+        rejection
+    }
 }

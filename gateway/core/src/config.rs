@@ -2,19 +2,23 @@
 //!
 //! [`GatewayConfig`] is the section `[gateway]` of the settings file: a row in the table of settings reads a value into
 //! it, and says what is allowed and whether a running gateway takes it over. The gateway reads it through
-//! [`Shared::config`](crate::shared::Shared::config), which always has the values in force.
+//! [`LiveConfig`], which always has the values in force.
+
+pub mod network;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
     num::{NonZeroU8, NonZeroU32},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
+use arc_swap::{ArcSwap, Guard};
 use lineside_client::Policy;
 use lineside_gateway_upstream::config::RoutingConfig;
 
-use crate::proxies::Network;
+use network::Network;
 
 /// Who is let in over HTTP and gRPC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -228,5 +232,23 @@ impl Default for GatewayConfig {
             notice: Duration::from_secs(1),
             drain_max: Duration::from_secs(30),
         }
+    }
+}
+
+/// The settings in force, which a reload replaces. Each part of the gateway that has settings holds a clone.
+#[derive(Clone, Debug)]
+pub struct LiveConfig(Arc<ArcSwap<GatewayConfig>>);
+
+impl LiveConfig {
+    pub fn new(config: GatewayConfig) -> Self {
+        Self(Arc::new(ArcSwap::from_pointee(config)))
+    }
+
+    pub fn get(&self) -> Guard<Arc<GatewayConfig>> {
+        self.0.load()
+    }
+
+    pub(crate) fn set(&self, config: GatewayConfig) {
+        self.0.store(Arc::new(config));
     }
 }

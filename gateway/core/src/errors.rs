@@ -9,7 +9,7 @@ use lineside_wire::{Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, im
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{cluster::Cluster, explain::Flight};
+use crate::flight::Flight;
 
 /// How messages about models that nobody has begin: clients written for Triton look for it.
 const UNKNOWN_MODEL: &str = "Request for unknown model";
@@ -85,22 +85,6 @@ pub(crate) fn unknown_version(models: &[ModelInfo], name: &str, version: &str) -
          model.toml, version_policy in its config.pbtxt); known are {there}"
     );
     Fault::new(FaultCode::ModelNotFound, text)
-}
-
-/// When a gateway that has just started is to be asked again for a model that it does not know, in milliseconds.
-const KNOWS_MORE_IN_MS: u64 = 500;
-
-/// The same fault; but a model that nobody is known to have is only not there yet for a gateway that does not know every
-/// member: clients take "not found" for the last word.
-pub fn known_so_far(cluster: &dyn Cluster, fault: Fault) -> Fault {
-    if fault.code != FaultCode::ModelNotFound || cluster.is_complete() {
-        return fault;
-    }
-    let text = format!(
-        "this gateway has just started and still looks for nodes; as far as it knows now: {}",
-        fault.message
-    );
-    Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(KNOWS_MORE_IN_MS)
 }
 
 /// The name of a model as a client sent it, for a message: only as far as a name can be long.
@@ -234,15 +218,6 @@ impl Rejection {
         Self { allow: Some(allow), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", text) }
     }
 
-    /// As [`known_so_far`].
-    pub fn known_so_far(self, cluster: &dyn Cluster) -> Self {
-        if self.name != FaultCode::ModelNotFound.name() || cluster.is_complete() {
-            return self;
-        }
-        let fault = known_so_far(cluster, Fault::new(FaultCode::ModelNotFound, self.message));
-        Self { node: self.node, attempts: self.attempts, ..Self::from(fault) }
-    }
-
     /// The same refusal, after this node worked on the request.
     pub fn by_node(mut self, node: NodeId, attempts: u8) -> Self {
         (self.node, self.attempts) = (Some(node), Some(attempts));
@@ -310,6 +285,25 @@ impl From<Fault> for Rejection {
             prompt_field: None,
         }
     }
+}
+
+/// How much later than they must clients are told to come at most, as a share of their wait: those who were refused at
+/// once do not come back at once.
+const SPREAD: f64 = 0.5;
+
+/// Waits beyond this are not stretched further.
+const SPREAD_MAX: Duration = Duration::from_secs(10);
+
+/// The fault of a gateway that has no room for an answer: the model has run all the same.
+pub fn has_run(fault: Fault) -> Fault {
+    Fault { executed: Executed::Yes, ..fault }
+}
+
+/// Somewhat later than this, by chance from 0 to 1: at most as much as [`SPREAD`] says.
+pub(crate) fn spread(wait_ms: u64, chance: f64) -> u64 {
+    let wait = Duration::from_millis(wait_ms);
+    let told = wait + wait.min(SPREAD_MAX).mul_f64(SPREAD * chance.clamp(0.0, 1.0));
+    u64::try_from(told.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
 #[cfg(test)]

@@ -1,21 +1,33 @@
 //! One shard's view of the gateway.
 
+pub mod shared;
+
 use std::sync::Arc;
 
-use lineside_wire::Fault;
+use futures_util::future::BoxFuture;
+use lineside_wire::{Fault, ModelInfo, ModelParams};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    auth::{Caller, Cost},
-    cluster::Cluster,
-    limit::Allowances,
-    shared::Shared,
+    admission::{
+        auth::Caller,
+        limit::{Allowances, Cost},
+    },
+    cluster::{
+        Cluster,
+        models::{find, takes_requests},
+    },
+    dispatch::Dispatcher,
+    routing::{self, TargetCheck},
 };
+use shared::Shared;
 
 /// The cluster as one shard reaches it, and the state that all shards share.
 pub struct Gateway {
     pub cluster: Arc<dyn Cluster>,
     pub shared: Arc<Shared>,
+    pub(crate) dispatcher: Dispatcher,
     /// Cancelled when the shutdown begins.
     pub leaving: CancellationToken,
     /// Connections that left HTTP behind, and work that outlives its request: the shard waits for them at its end.
@@ -23,6 +35,40 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    pub fn new(cluster: Arc<dyn Cluster>, shared: Arc<Shared>, leaving: CancellationToken) -> Self {
+        let dispatcher = Dispatcher {
+            cluster: Arc::clone(&cluster),
+            bodies: Arc::clone(&shared.bodies),
+            tracer: Arc::clone(&shared.tracer),
+            timeouts: Arc::clone(&shared.timeouts),
+        };
+        Self { cluster, shared, dispatcher, leaving, sockets: TaskTracker::new() }
+    }
+
+    /// Returns the models of the cluster and those that only a route provides, by name and version.
+    pub fn models(&self) -> Arc<[ModelInfo]> {
+        self.shared.routing.models(self.cluster.models())
+    }
+
+    /// Returns a list in which to find this one model: cheaper than [`Self::models`].
+    pub fn models_for(&self, name: &str) -> Arc<[ModelInfo]> {
+        self.shared.routing.models_for(&*self.cluster, name)
+    }
+
+    /// Whether a request for this listed model would be served now, by a node or by a target.
+    pub fn is_ready(&self, model: &ModelInfo) -> bool {
+        self.shared.routing.is_ready(&*self.cluster, model)
+    }
+
+    /// Sends a test request with made-up input to each target of this upstream, or of all.
+    pub fn check_targets<'a>(
+        &'a self,
+        upstream: Option<&'a str>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Vec<TargetCheck>> {
+        routing::check(&self.shared.routing, &self.dispatcher, upstream, deadline)
+    }
+
     /// Charges a caller on a protocol that has no headers to tell what is left of its limits.
     ///
     /// # Errors
@@ -30,4 +76,38 @@ impl Gateway {
     pub fn charge(&self, caller: &Caller, cost: Cost<'_>) -> Result<(), Fault> {
         self.shared.charge(&*self.cluster, caller, cost, &mut Allowances::default()).map_err(Fault::from)
     }
+}
+
+/// The models of all nodes, where the one that is meant has its whole description: a node is asked for what the member list
+/// had to leave out.
+pub async fn described(
+    gateway: &Gateway,
+    name: &str,
+    version: Option<&str>,
+    deadline: Instant,
+) -> Arc<[ModelInfo]> {
+    let models = gateway.models_for(name);
+    let Ok(meant) = find(&models, name, version) else { return models };
+    // Whatever takes requests gives something.
+    if !takes_requests(meant) || !meant.inputs.is_empty() || !meant.outputs.is_empty() {
+        return models;
+    }
+    let params = ModelParams { model: meant.name.clone(), version: Some(meant.version) };
+    let Ok(Some(told)) = timeout_at(deadline, gateway.cluster.describe(params, deadline)).await else {
+        return models;
+    };
+    let is_meant = |model: &ModelInfo| (&model.name, model.version) == (&told.name, told.version);
+    let whole = |model: &ModelInfo| {
+        if is_meant(model) {
+            ModelInfo {
+                inputs: told.inputs.clone(),
+                outputs: told.outputs.clone(),
+                engine: told.engine.clone(),
+                ..model.clone()
+            }
+        } else {
+            model.clone()
+        }
+    };
+    models.iter().map(whole).collect()
 }

@@ -8,14 +8,12 @@
 //! order: for tensors ([`Inference::infer`]), tasks ([`Inference::run_task`]) and generations ([`Inference::generate`]).
 
 mod aliases;
-mod conversation;
-mod document;
+pub(crate) mod document;
 mod fields;
 mod generation;
 mod images;
 mod observed;
 mod options;
-mod outdated;
 mod overdue;
 mod reasoning;
 mod routed;
@@ -24,39 +22,28 @@ mod shared_fields;
 mod task;
 mod tokenize;
 
-use std::{
-    future::poll_fn,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    task::{Poll, ready},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use lineside_client::{Alarm, CallError, InferCall, InferReply};
-use lineside_wire::{
-    CallContext, Executed, Fault, FaultCode, InferParams, ModelName, NodeId, PayloadBuilder,
-};
+use lineside_client::InferCall;
+use lineside_wire::{CallContext, Fault, InferParams, ModelName, PayloadBuilder};
 use tokio::time::Instant;
 
 use crate::{
-    auth::{Caller, Cost, Permission},
-    body::Reservation,
-    errors::{Rejection, call_fault, known_so_far, shown_name},
-    explain::Flight,
-    gateway::Gateway,
-    limit::{Allowances, RateLimited},
-    metrics::Outcome,
-    observe,
+    admission::{
+        auth::{Caller, Permission},
+        capacity::Permit,
+        limit::{Allowances, Cost, RateLimited},
+    },
+    cluster::deadline::shorter,
+    dispatch::{InferenceError, Inferred, infer_on_cluster, note_timeouts},
+    errors::shown_name,
+    gateway::{Gateway, shared::Shared},
     request_context::RequestState,
     routing::escalation::Escalation,
-    shared::{GRACE, Permit, Shared, has_run, shorter, spread},
+    telemetry::{metrics::Outcome, observe},
 };
 pub use aliases::effort_of_word;
-pub(crate) use conversation::Conversations;
 pub use fields::{FIELDS_MAX, Field, IgnoredFields, Treatment, check as check_fields, check_members};
-pub(crate) use generation::start_on_cluster;
 pub use generation::{
     FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel, split_tag,
 };
@@ -146,74 +133,6 @@ impl TensorRequest {
     }
 }
 
-/// Why an inference has no response.
-#[derive(Debug)]
-pub struct InferenceError {
-    pub fault: Fault,
-    /// The rate limit that rejected it.
-    limit: Option<&'static str>,
-    /// The last node and the number of attempts, if the cluster was called.
-    call: Option<(Option<NodeId>, u8)>,
-    /// Whether the failure shows that the cluster has the model. A name that it does not have never becomes a label.
-    is_known: bool,
-    /// Whether the model answered, and the gateway had no memory for the response. No target can help then.
-    is_out_of_memory: bool,
-}
-
-/// The response to tensors.
-pub struct Inferred {
-    pub reply: InferReply,
-    /// Covers the reply's tensors.
-    pub room: Reservation,
-    pub flight: Flight,
-}
-
-impl InferenceError {
-    fn of_call(gateway: &Gateway, error: &CallError) -> Self {
-        let call = Some((error.node(), error.attempts()));
-        Self { call, is_known: is_known(error), ..failure(gateway, error).into() }
-    }
-
-    /// Whether the nodes had no room or no time for the call.
-    const fn is_overload(&self) -> bool {
-        matches!(self.fault.code, FaultCode::Busy | FaultCode::DeadlineExceeded)
-    }
-
-    /// Counts it for `model`.
-    fn count(&self, shared: &Shared, model: &ModelName, has_route: bool) {
-        let outcome = Outcome::Failed(self.fault.code, self.call.map_or(0, |(_, attempts)| attempts));
-        shared.metrics.inferred((self.is_known || has_route).then_some(model), outcome);
-        tracing::debug!(%model, code = self.fault.code.name(), error = self.fault.message, "an inference failed");
-    }
-
-    /// Returns the attempts, or `None` if the gateway rejected the request itself.
-    pub fn flight(&self) -> Option<Flight> {
-        self.call.map(|(node, attempts)| Flight::failed(node, attempts))
-    }
-}
-
-impl From<Fault> for InferenceError {
-    fn from(fault: Fault) -> Self {
-        Self { fault, limit: None, call: None, is_known: false, is_out_of_memory: false }
-    }
-}
-
-impl From<RateLimited> for InferenceError {
-    fn from(limited: RateLimited) -> Self {
-        Self { limit: Some(limited.limit.name()), ..Fault::from(limited).into() }
-    }
-}
-
-impl From<InferenceError> for Rejection {
-    fn from(InferenceError { fault, limit, call, .. }: InferenceError) -> Self {
-        let (node, attempts) = call.unwrap_or_default();
-        let mut rejection = Self::from(fault);
-        (rejection.limit, rejection.node, rejection.attempts) =
-            (limit, node, (attempts > 0).then_some(attempts));
-        rejection
-    }
-}
-
 /// The inference service, bound to one request.
 pub struct Inference<'a> {
     gateway: &'a Arc<Gateway>,
@@ -264,7 +183,7 @@ impl<'a> Inference<'a> {
         if let (Some(state), Some(model)) = (&self.state, model) {
             state.model.get_or_init(|| shown_name(model));
         }
-        self.gateway.shared.may(self.caller, Permission::Infer, model)
+        self.gateway.shared.auth.may(self.caller, Permission::Infer, model)
     }
 
     /// Charges a request that holds this many `items`, such as texts to embed. The first is the request's own call.
@@ -285,7 +204,7 @@ impl<'a> Inference<'a> {
         let mut context = std::mem::take(&mut self.envelope.context);
         // Passed on, this one would lead the call from the node back to a gateway.
         let affinity = affinity.or(context.affinity).filter(|key| key != CallContext::VIA_GATEWAY);
-        context.affinity = self.gateway.shared.affinity(self.caller, affinity);
+        context.affinity = self.gateway.shared.auth.affinity(self.caller, affinity);
         context
     }
 
@@ -313,8 +232,8 @@ impl<'a> Inference<'a> {
         let route = shared.routing.route(call.params.model.as_str());
         let mut outcome = match (&route, &self.envelope.escalation) {
             (None, None) => {
-                let outcome = infer_on_cluster(self.gateway, call).await;
-                note_timeouts(shared, &call.params.model, begun, outcome.as_ref().err());
+                let outcome = infer_on_cluster(&self.gateway.dispatcher, call).await;
+                note_timeouts(&self.gateway.dispatcher, &call.params.model, begun, outcome.as_ref().err());
                 outcome
             }
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
@@ -342,97 +261,15 @@ impl<'a> Inference<'a> {
     }
 }
 
-/// Runs a call on the cluster's nodes, traces it, and reserves memory for its response.
-pub(crate) fn infer_on_cluster(
-    gateway: &Gateway,
-    call: &InferCall,
-) -> impl Future<Output = Result<Inferred, InferenceError>> {
-    infer_watched(gateway, call, None)
-}
-
-/// The same. At the time in `slow` it sets that flag and wakes its task, which saves the caller a timer of its own.
-async fn infer_watched(
-    gateway: &Gateway,
-    call: &InferCall,
-    mut slow: Option<(Instant, &AtomicBool)>,
-) -> Result<Inferred, InferenceError> {
-    let Gateway { cluster, shared, .. } = gateway;
-    // A traced call names its own span. The original stays as it is, for a route's targets.
-    let mut traced = call.context.traceparent.is_some().then(|| Box::new(call.clone()));
-    let span =
-        traced.as_mut().and_then(|call| shared.trace_call(call.params.model.as_str(), &mut call.context));
-    let call = traced.as_deref().unwrap_or(call);
-    // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
-    let (mut alarm, latest) = (Alarm::default(), call.deadline + GRACE);
-    let mut reply = cluster.infer_borrowed(call);
-    let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
-    let reply = poll_fn(|cx| match reply.as_mut().poll(cx) {
-        Poll::Pending => {
-            if let Some((at, is_slow)) = slow {
-                ready!(alarm.poll(at, cx));
-                is_slow.store(true, Relaxed);
-                slow = None;
-            }
-            alarm.poll(latest, cx).map(late)
-        }
-        ready @ Poll::Ready(_) => ready,
-    });
-    match reply.await {
-        Ok(reply) => {
-            if let Some(span) = span {
-                shared.traced_answer(span, &reply.report);
-            }
-            match shared.bodies.reserve(reply.payload.len()) {
-                Ok(room) => Ok(Inferred { flight: Flight::from(&reply.report), reply, room }),
-                Err(fault) => Err(InferenceError {
-                    call: Some((Some(reply.report.node), reply.report.attempts)),
-                    is_known: true,
-                    is_out_of_memory: true,
-                    ..has_run(fault).into()
-                }),
-            }
-        }
-        Err(error) => {
-            let failed = InferenceError::of_call(gateway, &error);
-            if let Some(span) = span {
-                shared.traced_failure(span, &error, &failed.fault);
-            }
-            Err(failed)
-        }
-    }
-}
-
-/// Notes whether a model's own nodes have responded to a call that began at `begun`.
-fn note_timeouts(shared: &Shared, model: &ModelName, begun: Instant, error: Option<&InferenceError>) {
-    match error {
-        None => shared.timeouts.responded(model),
-        // A call that waits behind a run that hangs times out without having started.
-        Some(InferenceError { fault, is_known: true, .. })
-            if matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning) =>
-        {
-            shared.timeouts.timed_out(model, begun, Instant::now());
-        }
-        Some(_) => {}
+impl InferenceError {
+    /// Counts it for `model`.
+    fn count(&self, shared: &Shared, model: &ModelName, has_route: bool) {
+        let outcome = Outcome::Failed(self.fault.code, self.call.map_or(0, |(_, attempts)| attempts));
+        shared.metrics.inferred((self.is_known || has_route).then_some(model), outcome);
+        tracing::debug!(%model, code = self.fault.code.name(), error = self.fault.message, "an inference failed");
     }
 }
 
 fn permit(shared: &Arc<Shared>, caller: &Caller, has_permit: bool) -> Result<Option<Permit>, Fault> {
-    (!has_permit).then(|| shared.enter(caller.charged)).transpose()
-}
-
-/// Returns the fault that a client gets for a failed call.
-fn failure(Gateway { cluster, .. }: &Gateway, error: &CallError) -> Fault {
-    let mut fault = known_so_far(&**cluster, call_fault(error, || cluster.models()));
-    // Clients that were rejected together do not come back together.
-    fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
-    fault
-}
-
-fn is_known(error: &CallError) -> bool {
-    match error {
-        CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => false,
-        CallError::NoNode { .. } | CallError::AllBusy { .. } | CallError::Lost { .. } => true,
-        CallError::Late { attempts, .. } => *attempts > 0,
-        CallError::Refused { fault, .. } => fault.code != FaultCode::ModelNotFound,
-    }
+    (!has_permit).then(|| shared.capacity.enter(caller.charged)).transpose()
 }

@@ -12,20 +12,24 @@ use lineside_wire::{CallContext, Fault, ModelInfo};
 use tokio::time::Instant;
 
 use crate::{
-    auth::{Caller, Cost, Origin, Permission},
-    body::{self, BodyLimits, Collected, InBody, Reservation},
+    admission::{
+        auth::{Caller, Origin, Permission},
+        capacity::Permit,
+        egress::mark,
+        limit::{Allowances, Cost},
+    },
     cluster::Cluster,
-    codec, encoding,
+    endpoints::Target,
     errors::{Rejection, shown_name},
-    gateway::Gateway,
-    headers,
+    gateway::{Gateway, described, shared::Shared},
     inference::{Envelope, IgnoredFields, Inference},
-    limit::Allowances,
-    models,
-    route::Target,
-    routing::{escalation::Escalation, mark},
-    shared::{Permit, Shared},
-    shared_memory::Access,
+    json::encoding,
+    routing::escalation::Escalation,
+    transport::{
+        body::{self, BodyLimits, Collected, InBody, Reservation},
+        compression, headers,
+        shared_memory::Access,
+    },
 };
 
 /// What handlers learn of a request, and the router needs for its response.
@@ -70,7 +74,7 @@ impl<'a> RequestContext<'a> {
 
     /// The models of the cluster, of which this one has its whole description.
     pub async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
-        models::described(self.gateway, &target.model, target.version.as_deref(), self.deadline(None)).await
+        described(self.gateway, &target.model, target.version.as_deref(), self.deadline(None)).await
     }
 
     pub fn shared(&self) -> &Arc<Shared> {
@@ -131,8 +135,8 @@ impl<'a> RequestContext<'a> {
 
     /// Like [`Self::body`], for a route that may send the body as one element.
     pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
-        let packed = codec::of_request(&self.head.headers)?;
-        self.gateway.shared.has_room(self.caller.charged)?;
+        let packed = compression::of_request(&self.head.headers)?;
+        self.gateway.shared.capacity.has_room(self.caller.charged)?;
         let config = self.gateway.shared.config();
         let limits = BodyLimits {
             bytes_max: config.body_bytes_max,
@@ -144,7 +148,7 @@ impl<'a> RequestContext<'a> {
         let room = &self.gateway.shared.bodies;
         let collected = match packed {
             None => body::collect(self.body, limits, room, headers::tensors_at(&self.head.headers)).await,
-            Some(encoding) => Box::pin(codec::collect(self.body, encoding, limits, room))
+            Some(encoding) => Box::pin(compression::collect(self.body, encoding, limits, room))
                 .await
                 .map(|(bytes, room)| (bytes.into(), room)),
         };
@@ -168,7 +172,7 @@ impl<'a> RequestContext<'a> {
     /// # Errors
     /// There is none.
     pub fn enter(&self) -> Result<Permit, Fault> {
-        self.gateway.shared.enter(self.caller.charged)
+        self.gateway.shared.capacity.enter(self.caller.charged)
     }
 
     /// Whether the caller may do this.
@@ -179,7 +183,7 @@ impl<'a> RequestContext<'a> {
         if let Some(model) = model {
             let _the_first_stays = self.state.model.set(shown_name(model));
         }
-        self.gateway.shared.may(self.caller, permission, model)
+        self.gateway.shared.auth.may(self.caller, permission, model)
     }
 
     /// What the request may take of shared memory.

@@ -6,12 +6,14 @@ use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use crate::{
-    errors::{self, Rejection, shown_name},
-    explain::Flight,
-    metrics::CLIENT_GONE,
-    recent::Record,
-    shared::Shared,
-    trace::RequestSpan,
+    errors::shown_name,
+    flight::Flight,
+    gateway::shared::Shared,
+    telemetry::{
+        metrics::CLIENT_GONE,
+        recent::{Record, RequestOutcome},
+        trace::RequestSpan,
+    },
 };
 
 /// One inference, from its arrival to its answer. Dropped before its end, it leaves nothing.
@@ -23,33 +25,6 @@ pub struct LoggedRequest {
     /// What is known of its tries.
     pub flight: Option<Flight>,
     span: Option<RequestSpan>,
-}
-
-/// What became of a request, in the words of HTTP whatever its protocol.
-pub struct RequestOutcome<'a> {
-    pub status: u16,
-    pub code: Option<&'static str>,
-    pub message: Option<&'a str>,
-}
-
-impl RequestOutcome<'_> {
-    pub const fn well(status: StatusCode) -> Self {
-        Self { status: status.as_u16(), code: None, message: None }
-    }
-}
-
-impl<'a> From<&'a Fault> for RequestOutcome<'a> {
-    fn from(fault: &'a Fault) -> Self {
-        let status = errors::status(fault.code).as_u16();
-        Self { status, code: Some(fault.code.name()), message: Some(&fault.message) }
-    }
-}
-
-impl<'a> From<&'a Rejection> for RequestOutcome<'a> {
-    fn from(rejection: &'a Rejection) -> Self {
-        let status = rejection.status.as_u16();
-        Self { status, code: Some(rejection.name()), message: Some(rejection.message()) }
-    }
 }
 
 impl LoggedRequest {
@@ -65,7 +40,7 @@ impl LoggedRequest {
 
     /// Takes it into its caller's trace; gives the `traceparent` for what it asks of nodes.
     pub fn trace(&mut self, shared: &Shared, mut traceparent: Option<String>) -> Option<String> {
-        self.span = shared.trace_request(&mut traceparent);
+        self.span = shared.tracer.trace_request(&mut traceparent);
         traceparent
     }
 
@@ -85,7 +60,7 @@ impl LoggedRequest {
         self.count(shared, ended);
         let Self { id, route, arrived, model, flight, span } = self;
         shared.note(ended.status < 400, span.as_ref(), || {
-            Record::new(shared, (id, route, arrived), model, flight.as_ref(), ended)
+            Record::new(shared.now_ms(), (id, route, arrived), model, flight.as_ref(), ended)
         });
     }
 
@@ -107,7 +82,7 @@ impl Shared {
         }
         let record = record();
         if let Some(span) = span {
-            self.traced_request(span, &record);
+            self.tracer.traced_request(span, &record);
         }
         if is_shown {
             self.recent.add(record);

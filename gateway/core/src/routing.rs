@@ -12,12 +12,12 @@ mod attempt;
 mod backoff;
 mod catalog;
 mod check;
-mod egress;
 pub(crate) mod escalation;
 mod fallback;
 pub(crate) mod image_check;
+mod metrics;
+pub mod report;
 mod run_times;
-mod source;
 mod stuck;
 mod table;
 mod truncated;
@@ -25,18 +25,19 @@ mod truncated;
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
+use lineside_certs::Clock;
 use lineside_gateway_upstream::{Upstream, budget::Budgets, config::RoutingConfig};
 use lineside_jobs::JobStore;
 use lineside_wire::NodeId;
 use tokio::sync::Notify;
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, config::LiveConfig};
 pub(crate) use attempt::{Attempt, TokenStream};
 pub use catalog::run;
-pub use check::{TargetCheck, check};
-pub use egress::{Egress, mark};
+pub use check::TargetCheck;
+pub(crate) use check::check;
 pub(crate) use fallback::{Fallback, Miss};
-pub use source::Source;
+pub use metrics::register_upstreams;
 pub(crate) use stuck::Evidence;
 use table::RouteTable;
 pub(crate) use table::{EdgeCall, Route, Target};
@@ -45,6 +46,8 @@ pub use truncated::truncated_format;
 
 /// The upstreams and routes of one gateway.
 pub struct Routing {
+    config: LiveConfig,
+    clock: Clock,
     table: ArcSwap<RouteTable>,
     reloaded: Notify,
     pub budgets: Arc<Budgets>,
@@ -54,10 +57,13 @@ pub struct Routing {
 }
 
 impl Routing {
-    pub(crate) fn new(config: &RoutingConfig) -> Self {
+    pub(crate) fn new(config: LiveConfig, clock: Clock) -> Self {
         let budgets = Arc::<Budgets>::default();
+        let table = RouteTable::default().next(&config.get().routing, &budgets);
         Self {
-            table: ArcSwap::from_pointee(RouteTable::default().next(config, &budgets)),
+            config,
+            clock,
+            table: ArcSwap::from_pointee(table),
             reloaded: Notify::new(),
             budgets,
             jobs: OnceLock::new(),

@@ -10,10 +10,10 @@ use std::{
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use lineside_gateway_core::{
-    body::{BodyError, MemoryBudget, Reservation},
-    metrics::CLIENT_GONE,
-    route,
-    shared::Shared,
+    endpoints,
+    gateway::shared::Shared,
+    telemetry::metrics::CLIENT_GONE,
+    transport::body::{BodyError, MemoryBudget, Reservation},
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::{Instant, Sleep};
@@ -245,7 +245,7 @@ impl Record {
 
     pub(super) fn tell(&mut self, status: u16) {
         if !std::mem::replace(&mut self.is_told, true) {
-            self.shared.metrics.answered(route::GRPC, status, self.arrived.elapsed());
+            self.shared.metrics.count_http(endpoints::GRPC, status, self.arrived.elapsed());
         }
     }
 }

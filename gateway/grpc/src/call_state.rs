@@ -7,18 +7,19 @@ use std::{
 
 use http::{HeaderMap, StatusCode};
 use lineside_gateway_core::{
-    auth::{Caller, Cost, Origin, Permission},
-    body::Reservation,
-    cluster::Cluster,
-    explain::Flight,
-    gateway::Gateway,
-    headers,
-    inference::{Envelope, Inference, InferenceError, Inferred},
-    limit::ClientKey,
-    request_log::{LoggedRequest, RequestOutcome},
-    route,
-    shared::{Shared, shorter},
-    shared_memory::Access,
+    admission::{
+        auth::{Caller, Origin, Permission},
+        limit::{ClientKey, Cost},
+    },
+    cluster::{Cluster, deadline::shorter},
+    dispatch::{InferenceError, Inferred},
+    endpoints,
+    flight::Flight,
+    gateway::{Gateway, shared::Shared},
+    inference::{Envelope, Inference},
+    request_log::LoggedRequest,
+    telemetry::recent::RequestOutcome,
+    transport::{body::Reservation, headers, shared_memory::Access},
 };
 use lineside_wire::{CallContext, Fault};
 use tokio::time::Instant;
@@ -87,7 +88,7 @@ impl CallState {
             None
         } else {
             let caller =
-                shared.caller(origin, headers).map_err(|rejection| status::of_rejection(&rejection))?;
+                shared.auth.caller(origin, headers).map_err(|rejection| status::of_rejection(&rejection))?;
             gateway.charge(&caller, Cost::ONE).map_err(status::of_fault)?;
             Some(caller)
         };
@@ -145,7 +146,7 @@ impl CallState {
     /// `PERMISSION_DENIED`.
     pub(super) fn may(&self, permission: Permission, model: Option<&str>) -> Result<(), Status> {
         let Some(caller) = &self.caller else { return Ok(()) };
-        self.shared().may(caller, permission, model).map_err(status::of_fault)
+        self.shared().auth.may(caller, permission, model).map_err(status::of_fault)
     }
 
     pub(super) fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
@@ -167,7 +168,7 @@ impl CallState {
             Some("") | None => self.id.clone(),
             Some(own) => format!("{}/{own}", self.id),
         };
-        let mut logged = LoggedRequest::new(id, route::GRPC, *arrived);
+        let mut logged = LoggedRequest::new(id, endpoints::GRPC, *arrived);
         logged.is_for(&request.model_name);
         let traceparent = logged.trace(self.shared(), self.traceparent.clone());
         let envelope = Envelope {
@@ -188,7 +189,7 @@ impl CallState {
 
     /// Who sends a further message of a stream: its key may have ended since the last one.
     pub(super) fn caller(&self, headers: &HeaderMap) -> Result<Caller, Status> {
-        self.shared().caller(&self.origin, headers).map_err(|rejection| status::of_rejection(&rejection))
+        self.shared().auth.caller(&self.origin, headers).map_err(|rejection| status::of_rejection(&rejection))
     }
 
     /// Answers the one message of a unary call.
@@ -257,7 +258,7 @@ impl CallState {
         let outcome = inference.infer(decoded.into_request()).await;
         // The request is no longer held, so the answer may take its room.
         drop(room);
-        let Inferred { reply, room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        let Inferred { reply, room, flight, .. } = outcome.map_err(|error| self.failed(logged, error))?;
         self.note_tries(logged, flight.clone());
         let response = request::write(reply, id, &memory).map_err(status::of_fault)?;
         Ok(TensorResponse { response, room, flight })

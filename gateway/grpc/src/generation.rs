@@ -3,13 +3,11 @@
 
 use bytes::Bytes;
 use lineside_gateway_core::{
-    auth::Caller,
+    admission::{auth::Caller, egress::mark},
+    cluster::deadline::shorter,
+    dispatch::InferenceError,
     errors::invalid,
-    inference::{
-        Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, PROMPT_FIELDS, Prompt,
-    },
-    routing::mark,
-    shared::shorter,
+    inference::{Generation, GenerationOptions, GenerationRequest, Inference, PROMPT_FIELDS, Prompt},
 };
 use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
 use serde_json::value::to_raw_value;

@@ -40,7 +40,10 @@ use http::{HeaderMap, Request, Response, StatusCode, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use lineside_gateway_core::{
-    auth::Origin, body::OutBody, errors::Rejection, explain, gateway::Gateway, headers,
+    admission::auth::Origin,
+    errors::Rejection,
+    gateway::Gateway,
+    transport::{body::OutBody, explain, headers},
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
@@ -55,6 +58,8 @@ use self::{
     health::HealthOf,
     service::Inference,
 };
+#[doc(hidden)]
+pub use generated::inference as messages;
 
 /// The protocol's service.
 const INFERENCE: &str = SERVICE_NAME;
@@ -183,7 +188,7 @@ impl Method {
 
     async fn answer(self, state: &Arc<CallState>, request: Request<Incoming>) -> Response<tonic::body::Body> {
         if self == Self::Infer
-            && let Err(fault) = state.shared().has_room(state.client())
+            && let Err(fault) = state.shared().capacity.has_room(state.client())
         {
             return status::of_fault(fault).into_http();
         }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use lineside_client::InferReply;
 use lineside_gateway_api::oip::{Settings, check_name, dims_of};
 use lineside_gateway_core::{
+    admission::egress::mark,
     errors::{broken_answer, excerpt, invalid, unknown_model},
     inference::TensorRequest,
-    routing::mark,
-    shared_memory::{Access, Destination, Place},
+    transport::shared_memory::{Access, Destination, Place},
 };
 use lineside_wire::{
     Datatype, Fault, InferParams, Limits, ModelName, ModelVersion, Parameter, Parameters, PayloadBuilder,

@@ -7,12 +7,11 @@ use lineside_gateway_api::{
     rest::{self, IndexRow, LogSettings, ModelConfig, Outcome},
 };
 use lineside_gateway_core::{
-    auth::Permission,
-    cluster::Change,
+    admission::auth::Permission,
+    cluster::{Change, deadline::in_time, models::find},
     errors::{excerpt, invalid},
-    models::{described, find},
-    shared::in_time,
-    shared_memory::{RegionStatus, Regions, Registration, served},
+    gateway::described,
+    transport::shared_memory::{RegionStatus, Regions, Registration, served},
 };
 use lineside_wire::{ChangeParams, Fault, FaultCode, ModelInfo, StatisticsParams};
 use tonic::{Request, Response, Status, Streaming};
@@ -63,7 +62,7 @@ impl Inference {
         state.may(permission, Some(name))?;
         let (model, _) = request::target(name, "").map_err(status::of_fault)?;
         let params = ChangeParams { model, version: None, nodes: Vec::new() };
-        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let _permit = state.shared().capacity.enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.change_deadline();
         let changed = in_time(deadline, state.cluster().change(change, params, deadline)).await;
         let result = changed.map_err(status::of_fault)?;
@@ -149,7 +148,7 @@ impl GrpcInferenceService for Inference {
             let (model, version) = request::target(name, &version).map_err(status::of_fault)?;
             params = StatisticsParams { model: Some(model), version };
         }
-        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let _permit = state.shared().capacity.enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.deadline();
         let counted = in_time(deadline, state.cluster().statistics(params, deadline)).await;
         let counted = counted.map_err(status::of_fault)?;

@@ -2,12 +2,11 @@
 
 use http::HeaderMap;
 use lineside_gateway_core::{
+    dispatch::InferenceError,
     errors::{self, Rejection, whole_seconds},
-    explain::Flight,
-    headers,
-    inference::InferenceError,
-    metrics::CLIENT_GONE,
-    request_log::RequestOutcome,
+    flight::Flight,
+    telemetry::{metrics::CLIENT_GONE, recent::RequestOutcome},
+    transport::headers,
 };
 use lineside_wire::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode, NodeId};
 use tonic::{

@@ -18,7 +18,7 @@ use std::{
 
 use futures_util::Stream;
 use http::HeaderMap;
-use lineside_gateway_core::{body::Reservation, errors::shown_name};
+use lineside_gateway_core::{errors::shown_name, transport::body::Reservation};
 use lineside_wire::{Fault, FaultCode, Parameter};
 use tokio::{
     sync::{mpsc, oneshot},

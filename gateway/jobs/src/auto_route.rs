@@ -12,20 +12,19 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use lineside_brokers::AUTO_ROUTE;
 use lineside_gateway_core::{
-    bounded::Object,
-    encoding::or_encoding,
+    admission::egress::{Egress, mark},
+    cluster::models,
     errors::invalid,
-    gateway::Gateway,
-    headers::PART,
-    models::{self, PredictKind},
-    routing::{Egress, mark},
+    gateway::{Gateway, described},
+    json::{bounded::Object, encoding::or_encoding},
+    transport::headers::PART,
 };
 use lineside_jobs::Request;
-use lineside_wire::{Fault, ModelInfo, TENSORS_MAX, Task};
+use lineside_wire::{Fault, InputMedia, ModelInfo, TENSORS_MAX, Task, TaskSpec};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
-use crate::submit::post;
+use crate::stored_request::{model_path, post};
 
 /// How long a node may take to name a model's inputs, where the member list has no room for them.
 const DESCRIBE_WITHIN: Duration = Duration::from_secs(5);
@@ -70,7 +69,7 @@ pub(crate) async fn resolve(
     if !has_text_task(model) {
         return Ok(request);
     }
-    let models = models::described(gateway, name, version, Instant::now() + DESCRIBE_WITHIN).await;
+    let models = described(gateway, name, version, Instant::now() + DESCRIBE_WITHIN).await;
     let Ok(model) = models::find(&models, name, version) else { return Ok(request) };
     let Some(mut routed) = route(model, version, &request.body)? else { return Ok(request) };
     routed
@@ -81,7 +80,7 @@ pub(crate) async fn resolve(
 
 fn has_text_task(model: &ModelInfo) -> bool {
     model.tasks.contains(&Task::Embed)
-        || PredictKind::of(model).is_some_and(|kind| kind != PredictKind::Image)
+        || TaskSpec::of(model, Task::Predict).is_some_and(|spec| !spec.takes_image())
 }
 
 /// The request for the model's task, or `None` for tensors. Pure.
@@ -95,16 +94,16 @@ fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Optio
     let predict =
         |media, body| post(format!("{}/predict", model_path(model.name.as_str(), version)), media, body);
     let egress = Egress::default().forbid(mark::in_body(body));
-    let mut request = match (PredictKind::of(model), fields) {
-        (Some(PredictKind::Table), _) => predict("application/octet-stream", body.clone()),
-        (Some(PredictKind::Text | PredictKind::Rerank), Some(mut fields)) => {
+    let mut request = match (TaskSpec::of(model, Task::Predict).map(|spec| spec.media), fields) {
+        (Some(InputMedia::Table), _) => predict("application/octet-stream", body.clone()),
+        (Some(InputMedia::Text | InputMedia::Json), Some(mut fields)) => {
             // The sender's own name for the message is no input, and its part is in a header.
             fields.retain(|name, _| name != "id" && name != "part" && !mark::is_name(name.as_bytes()));
             predict(JSON, encoded(&fields))
         }
-        (Some(PredictKind::Text | PredictKind::Rerank), None) => predict("text/plain", body.clone()),
-        (Some(PredictKind::Image) | None, Some(fields)) => embeddings(model, version, fields),
-        (Some(PredictKind::Image) | None, None) => {
+        (Some(InputMedia::Text | InputMedia::Json), None) => predict("text/plain", body.clone()),
+        (Some(InputMedia::Image) | None, Some(fields)) => embeddings(model, version, fields),
+        (Some(InputMedia::Image) | None, None) => {
             let text =
                 std::str::from_utf8(body).map_err(|_| or_encoding(body, invalid("the text is not UTF-8")))?;
             embeddings(model, version, Fields::from([("input".to_owned(), &*string(text))]))
@@ -130,11 +129,6 @@ fn fields(body: &[u8]) -> Result<Option<Fields<'_>>, Fault> {
         .map_err(|error| or_encoding(body, invalid(format!("the input is not valid JSON: {error}"))))
 }
 
-pub(crate) fn model_path(name: &str, version: Option<&str>) -> String {
-    let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
-    format!("/v2/models/{name}{version}")
-}
-
 fn holds_tensors(model: &ModelInfo, fields: &Fields<'_>) -> bool {
     let is_given = |name: &String| fields.get(name).is_some_and(|value| value.get().starts_with('['));
     !model.inputs.is_empty() && model.inputs.iter().all(|input| is_given(&input.name))
@@ -151,7 +145,7 @@ fn embeddings(model: &ModelInfo, version: Option<&str>, fields: Fields<'_>) -> R
     // A message must not choose another model than that of its job.
     fields.insert("model".to_owned(), &name);
     fields.insert("version".to_owned(), version.as_deref().unwrap_or(RawValue::NULL));
-    post("/v1/embeddings".to_owned(), JSON, encoded(&fields))
+    post(TaskSpec::EMBED.path.to_owned(), JSON, encoded(&fields))
 }
 
 fn string(text: &str) -> Box<RawValue> {

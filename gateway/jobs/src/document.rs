@@ -1,15 +1,12 @@
 //! What is told of a job: the form of Replicate's predictions, with our fields behind it.
 
-use lineside_gateway_core::rfc3339;
+use lineside_gateway_core::time;
 use lineside_jobs::{Answer, Job, Status};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::{
-    brokers::{BrokerRow, WebhookRow},
-    replicas::EngineRow,
-};
+use crate::status_rows::{BrokerRow, ReplicationRow, WebhookRow};
 
 /// Longest result that is in the document itself, in bytes; a longer one is at `urls.output`.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
@@ -108,7 +105,7 @@ pub struct Predictions {
     pub(super) missing: Vec<String>,
     /// The servers that keep copies of jobs, as each gateway finds them; only admins and members see it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) engines: Vec<EngineRow>,
+    pub(super) engines: Vec<ReplicationRow>,
     /// Where requests come from beside HTTP; only admins and members see it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) brokers: Vec<BrokerRow>,
@@ -134,7 +131,7 @@ impl Prediction {
         let last = job.attempts.last();
         let is_over = matches!(job.status, Status::Failed | Status::Canceled);
         let ran_ms = job.ended_at.zip(job.started_at).map(|(end, start)| end.saturating_sub(start));
-        let time = |at: Option<u64>| at.map(rfc3339::text);
+        let time = |at: Option<u64>| at.map(time::text);
         let node = answer.and_then(|answer| header(answer, "x-lineside-node"));
         Self {
             id: job.name().to_string(),
@@ -146,7 +143,7 @@ impl Prediction {
             error: last.filter(|_| is_over).map(|last| last.reason.clone()),
             logs: "",
             metrics: Metrics { predict_time: ran_ms.map(|ms| ms as f64 / 1000.0) },
-            created_at: rfc3339::text(job.created_at),
+            created_at: time::text(job.created_at),
             started_at: time(job.started_at),
             completed_at: time(job.ended_at),
             urls: Urls {
@@ -161,7 +158,7 @@ impl Prediction {
                 .iter()
                 .map(|one| Failure {
                     attempt: one.number,
-                    at: rfc3339::text(one.ended_at),
+                    at: time::text(one.ended_at),
                     reason: one.reason.clone(),
                 })
                 .collect(),

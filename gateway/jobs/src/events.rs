@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, StatusCode};
-use lineside_gateway_core::{errors::Rejection, response::HttpResponse};
+use lineside_gateway_core::{errors::Rejection, transport::response::HttpResponse};
 use lineside_jobs::JobId;
 use serde::Deserialize;
 

@@ -5,25 +5,25 @@
 //! routes, rpc, events ─► JobRequest ─► JobService ─► the store here, or the member that the id names
 //! ```
 //!
-//! A job is a stored request, and its result the stored answer: whatever route runs a model, runs one later, too. Jobs
+//! A job is a stored request, and its result the stored response: whatever route runs a model, runs one later, too. Jobs
 //! have a thread and connections of their own, and start while the cluster has nothing better to do.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
 mod auto_route;
-pub mod batch_file;
-mod batch_results;
-mod batches;
-mod brokers;
+mod batch;
 mod document;
+mod errors;
 mod events;
-pub mod feed;
-mod files;
+mod file_id;
+mod job_input;
 mod metrics;
 mod options;
-pub mod remote;
-mod replicas;
 mod request;
+mod scope;
+mod state;
+mod status_rows;
+mod stored_request;
 
 mod routes;
 pub mod rpc;
@@ -33,231 +33,13 @@ mod settings;
 mod submit;
 mod webhook;
 
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-};
+use lineside_jobs::now;
 
-use arc_swap::ArcSwap;
-use lineside_brokers::{BrokerStatus, Brokers};
-use lineside_http::HttpClient;
-use lineside_jobs::{
-    Clock, EngineStatus, Job, JobId, JobStore, Keeper, Limits, NatsConfig, Owner, SqliteStore, StoreError,
-    now,
-};
-use lineside_wire::{ClusterId, NodeId};
-use tokio::{
-    sync::{
-        SetOnce,
-        broadcast::{
-            Receiver,
-            error::{RecvError, TryRecvError},
-        },
-    },
-    time::Instant,
-};
-
-pub use batches::NewBatch;
+pub use batch::{batches::NewBatch, input as batch_file};
 pub use document::Predictions;
+pub use job_input::Create;
 pub use routes::{Secret, answer};
-pub use service::JobService;
+pub use service::{JobService, feed, remote};
 pub use settings::JobsConfig;
-pub use submit::{Create, later};
-
-/// The jobs that this gateway has taken.
-pub struct Jobs {
-    store: Arc<dyn JobStore>,
-    /// The same one, for whoever keeps copies of its jobs.
-    disk: Arc<SqliteStore>,
-    /// Keeps these copies, once the settings name servers for them.
-    keeper: SetOnce<Keeper>,
-    cluster: ClusterId,
-    member: NodeId,
-    clock: Clock,
-    config: ArcSwap<JobsConfig>,
-    /// Names of requests that are being stored just now.
-    storing: Mutex<BTreeSet<(Owner, String)>>,
-    /// Changes that were counted, and those that were not.
-    counted: Mutex<(u64, Receiver<Arc<Job>>)>,
-    /// What webhooks are signed with.
-    secret: webhook::Secret,
-    webhook_client: HttpClient,
-    webhook_failures: Mutex<webhook::failures::Failures>,
-    /// Where requests come from beside HTTP.
-    brokers: Brokers,
-}
-
-impl Jobs {
-    /// Opens the jobs that this member has kept in a directory of their own.
-    ///
-    /// # Errors
-    /// The directory cannot be used.
-    pub fn open(
-        directory: &Path,
-        (cluster, member): (ClusterId, NodeId),
-        config: JobsConfig,
-        brokers: Brokers,
-    ) -> Result<Arc<Self>, StoreError> {
-        let limits = Limits {
-            jobs_max: config.count_max.into(),
-            bytes_max: config.bytes_max,
-            free_percent: config.disk_free_percent.into(),
-            results_for: config.keep_results,
-            failures_for: config.keep_failures,
-        };
-        let clock = Clock::open(directory);
-        let store = Arc::new(SqliteStore::open(directory, member, limits, now())?);
-        let key = config.webhook_key.clone().unwrap_or_else(|| directory.join("webhook.key"));
-        let secret = webhook::Secret::open(&key)
-            .map_err(|error| StoreError::Broken(format!("{}: {error}", key.display())))?;
-        let keeper = SetOnce::new();
-        if let Some(nats) = config.copied_to() {
-            // Servers that members run and that never had a job may never have worked: nothing is refused for want of them.
-            let have_worked = nats.members.is_empty() || store.was_copied();
-            let named = Keeper::new(Arc::clone(&store), cluster, nats);
-            if have_worked {
-                named.begin();
-            }
-            drop(keeper.set(named));
-        }
-        Ok(Arc::new(Self {
-            counted: Mutex::new((0, store.changes())),
-            store: Arc::clone(&store) as Arc<dyn JobStore>,
-            disk: store,
-            keeper,
-            cluster,
-            member,
-            clock,
-            config: ArcSwap::from_pointee(config),
-            storing: Mutex::default(),
-            secret,
-            webhook_client: HttpClient::default(),
-            webhook_failures: Mutex::default(),
-            brokers,
-        }))
-    }
-
-    /// Puts those settings in force that can change while jobs run.
-    pub fn reload(&self, config: JobsConfig) {
-        if !config.is_copied()
-            && self.config.load().is_copied()
-            && let Some(keeper) = self.keeper.get()
-        {
-            keeper.let_go();
-            tracing::warn!(
-                "jobs.engine is now empty: job replication is off, and jobs that waited for its servers now \
-                 run"
-            );
-        }
-        if !self.keeper.initialized()
-            && let Some(servers) = config.copied_to()
-        {
-            self.copy_to(servers);
-        }
-        self.config.store(Arc::new(config));
-    }
-
-    /// Copies jobs to these servers: from their first answer on, where there were none before. Those that wait are copied,
-    /// too.
-    pub fn copy_to(&self, servers: NatsConfig) {
-        if let Some(keeper) = self.keeper.get() {
-            return keeper.change(servers);
-        }
-        let keeper = Keeper::new(Arc::clone(&self.disk), self.cluster, servers);
-        // Settings are put in force by one after the other.
-        drop(self.keeper.set(keeper));
-    }
-
-    pub fn store(&self) -> &Arc<dyn JobStore> {
-        &self.store
-    }
-
-    /// How it stands with each broker.
-    pub fn brokers(&self) -> Vec<BrokerStatus> {
-        self.brokers.status()
-    }
-
-    /// How it stands with the servers that keep copies of jobs, where the settings name some.
-    pub fn engine(&self) -> Option<EngineStatus> {
-        // One that nobody needs any more is there until the next start.
-        self.keeper.get().filter(|_| self.config.load().is_copied()).map(Keeper::status)
-    }
-
-    /// Returns the models for which jobs are waiting.
-    ///
-    /// # Errors
-    /// The store fails.
-    pub async fn waiting_models(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.store.models().await?.into_iter().map(|(model, _)| model).collect())
-    }
-
-    /// Returns a message for each receiver whose webhooks are rejected, keep failing or were given up.
-    pub fn failing_webhooks(&self) -> Vec<String> {
-        self.webhook_failures().current(Instant::now())
-    }
-
-    fn webhook_failures(&self) -> std::sync::MutexGuard<'_, webhook::failures::Failures> {
-        self.webhook_failures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Grows with every change of a job that is kept here.
-    pub fn changes(&self) -> u64 {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let (count, changes) = &mut *counted;
-        loop {
-            match changes.try_recv() {
-                Ok(_) => *count += 1,
-                Err(TryRecvError::Lagged(missed)) => *count += missed,
-                Err(TryRecvError::Empty | TryRecvError::Closed) => return *count,
-            }
-        }
-    }
-
-    /// Waits until a job is as it is wanted, until the deadline at most. Gives it as it is then; `None` where there is none.
-    async fn wait(
-        &self,
-        id: JobId,
-        deadline: Instant,
-        is_wanted: impl Fn(&Job) -> bool,
-    ) -> Result<Option<Job>, StoreError> {
-        let mut changes = self.store.changes();
-        loop {
-            let Some(job) = self.store.get(id).await? else { return Ok(None) };
-            if is_wanted(&job) {
-                return Ok(Some(job));
-            }
-            loop {
-                match tokio::time::timeout_at(deadline, changes.recv()).await {
-                    Err(_) | Ok(Err(RecvError::Closed)) => return Ok(Some(job)),
-                    Ok(Ok(changed)) if changed.id != id => {}
-                    // It is read anew: what was missed is in it.
-                    Ok(Ok(_) | Err(RecvError::Lagged(_))) => break,
-                }
-            }
-        }
-    }
-
-    /// Keeps others from using the same name until the request that has it is stored.
-    fn begin(&self, owner: Owner, key: &str) -> Option<Storing<'_>> {
-        let name = (owner, key.to_owned());
-        let is_new = self.storing().insert(name.clone());
-        is_new.then_some(Storing { jobs: self, name })
-    }
-
-    fn storing(&self) -> std::sync::MutexGuard<'_, BTreeSet<(Owner, String)>> {
-        self.storing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A request whose name nobody else can use.
-struct Storing<'a> {
-    jobs: &'a Jobs,
-    name: (Owner, String),
-}
-
-impl Drop for Storing<'_> {
-    fn drop(&mut self) {
-        self.jobs.storing().remove(&self.name);
-    }
-}
+pub use state::Jobs;
+pub use submit::later;

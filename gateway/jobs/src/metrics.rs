@@ -3,7 +3,7 @@
 use std::fmt;
 
 use lineside_brokers::BrokerStatus;
-use lineside_jobs::EngineStatus;
+use lineside_jobs::ReplicationStatus;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -11,7 +11,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::Jobs;
+use crate::state::Jobs;
 
 impl Jobs {
     /// Returns the present metrics.
@@ -20,7 +20,7 @@ impl Jobs {
     }
 }
 
-fn registry(brokers: Vec<BrokerStatus>, engine: Option<EngineStatus>) -> Registry {
+fn registry(brokers: Vec<BrokerStatus>, engine: Option<ReplicationStatus>) -> Registry {
     let mut registry = Registry::default();
     if let Some(engine) = engine {
         let help = "1 while jobs are being replicated";
@@ -84,7 +84,7 @@ mod tests {
             answered: 2,
             unwanted: 0,
         };
-        let engine = EngineStatus { is_up: true, ..EngineStatus::default() };
+        let engine = ReplicationStatus { is_up: true, ..ReplicationStatus::default() };
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry(vec![camera], Some(engine))).unwrap();
         for line in [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use lineside_gateway_core::{errors::Rejection, headers::OptionalHeaders as _, rfc3339};
+use lineside_gateway_core::{errors::Rejection, time, transport::headers::OptionalHeaders as _};
 use lineside_jobs::UnixMs;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -94,7 +94,7 @@ impl JobHeaders {
             cancel_after: text(&CANCEL_AFTER).map(|text| duration("Cancel-After", text)).transpose()?,
             scheduled_at: text(&NOT_BEFORE).map(|text| moment("Not-Before", text)).transpose()?,
             priority: priority.transpose()?,
-            part: lineside_gateway_core::headers::part(headers)?,
+            part: lineside_gateway_core::transport::headers::part(headers)?,
             webhook: text(&WEBHOOK).map(ToOwned::to_owned),
             webhook_events: text(&WEBHOOK_EVENTS)
                 .map(|events| events.split(',').map(|event| event.trim().to_owned()).collect()),
@@ -108,7 +108,7 @@ impl JobHeaders {
 /// It is none; the text names what it stands for.
 pub(super) fn moment(what: &str, text: &str) -> Result<UnixMs, Rejection> {
     let seconds = text.parse::<u32>().ok().map(|seconds| u64::from(seconds) * 1000);
-    seconds.or_else(|| rfc3339::parse(text)).ok_or_else(|| {
+    seconds.or_else(|| time::parse(text)).ok_or_else(|| {
         Rejection::bad_request(format!("{what} must be a timestamp, for example 2026-12-24T06:00:00Z"))
     })
 }
@@ -166,9 +166,9 @@ pub(super) fn duration(what: &str, text: &str) -> Result<Duration, Rejection> {
 const KEPT: [HeaderName; 7] = [
     header::CONTENT_TYPE,
     header::ACCEPT,
-    lineside_gateway_core::headers::JSON_LENGTH,
-    lineside_gateway_core::headers::AFFINITY,
-    lineside_gateway_core::headers::PART,
+    lineside_gateway_core::transport::headers::JSON_LENGTH,
+    lineside_gateway_core::transport::headers::AFFINITY,
+    lineside_gateway_core::transport::headers::PART,
     HeaderName::from_static("traceparent"),
     HeaderName::from_static("tracestate"),
 ];

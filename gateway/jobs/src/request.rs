@@ -4,17 +4,14 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use http::{Method, StatusCode, Uri};
-use lineside_gateway_core::{
-    errors::Rejection,
-    route::{JobAction, query_pairs},
-};
-use lineside_jobs::{InvalidJobId, JobId, Kind, Position, Status};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use http::{Method, Uri};
+use lineside_gateway_core::{endpoints::JobAction, errors::Rejection, transport::query::query_pairs};
+use lineside_jobs::{JobId, Kind, Position, Status};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
-    batch_results::ResultFile,
-    files::{self, BATCH, FILE},
+    errors::unknown_after,
+    file_id::{BATCH, FileId, ResultFile, id},
     options::WAIT_MAX,
 };
 
@@ -80,13 +77,6 @@ pub struct Watch {
     pub(super) timeout: Duration,
 }
 
-/// An uploaded file, or a result file of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileId {
-    pub(super) id: JobId,
-    pub(super) of_batch: Option<ResultFile>,
-}
-
 /// Looks up a parameter by its name: in a query, or in the params of JSON-RPC.
 pub(super) type Parameters<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -128,8 +118,7 @@ impl JobRequest {
     fn list_documents(kind: Kind, parameters: Parameters<'_>) -> Result<Self, Rejection> {
         let count = parameters("limit").map_or(Some(LISTED_MAX), |limit| limit.parse().ok());
         let count = count.ok_or_else(|| Rejection::bad_request("limit must be a whole number"))?;
-        let after =
-            parameters("after").map(|name| id(&name).map_err(|_| files::unknown_after())).transpose()?;
+        let after = parameters("after").map(|name| id(&name).map_err(|_| unknown_after())).transpose()?;
         Ok(Self::ListDocuments {
             kind,
             count: count.clamp(1, LISTED_MAX),
@@ -236,27 +225,9 @@ impl Watch {
     }
 }
 
-impl FileId {
-    pub(super) const fn uploaded(id: JobId) -> Self {
-        Self { id, of_batch: None }
-    }
-
-    fn path(self) -> String {
-        format!("/v1/files/{FILE}{}{}", self.id, self.of_batch.map_or("", ResultFile::end))
-    }
-}
-
 /// Returns the name in a path such as `/v1/predictions/NAME/cancel`.
 pub(super) fn name_in(uri: &Uri) -> &str {
     uri.path().split('/').nth(3).unwrap_or_default()
-}
-
-/// Parses the id of a job, a file or a batch.
-pub(super) fn id(name: &str) -> Result<JobId, Rejection> {
-    let unknown =
-        |error: InvalidJobId| Rejection::new(StatusCode::NOT_FOUND, "JOB_NOT_FOUND", error.to_string());
-    // The message quotes it as its caller wrote it.
-    files::plain(&percent_decode_str(name).decode_utf8_lossy()).parse().map_err(unknown)
 }
 
 /// Parses a position as it is displayed.
@@ -285,7 +256,7 @@ mod tests {
     use lineside_wire::NodeId;
 
     use super::*;
-    use lineside_gateway_core::route::{Endpoint, Route};
+    use lineside_gateway_core::endpoints::{Endpoint, Route};
 
     #[test]
     fn every_request_is_read_back_from_its_url() {

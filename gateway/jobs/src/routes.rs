@@ -3,17 +3,21 @@
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
+    endpoints::{JobAction, Target},
     errors::Rejection,
     request_context::RequestContext,
-    response::HttpResponse,
-    route::{JobAction, Target},
+    transport::response::HttpResponse,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    JobService, batch_results, batches, events, feed, files,
-    request::{self, FileId, JobRequest},
+    JobService,
+    batch::{batches, files, results},
+    events,
+    file_id::{FileId, id},
+    request::{self, JobRequest},
+    service::feed,
     submit,
 };
 
@@ -39,11 +43,11 @@ pub fn answer<'a>(
             // A client gets streams. The chunks that they are made of travel between gateways.
             (Some(JobRequest::Changes(_)), _) => feed::answer(service, events::last_seen(&ctx.head.headers)),
             (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
-                batch_results::whole(service, file).await
+                results::whole(service, file).await
             }
             (Some(request), _) => service.call(request).await,
             (None, JobAction::Events) => {
-                let id = request::id(request::name_in(&ctx.head.uri))?;
+                let id = id(request::name_in(&ctx.head.uri))?;
                 events::answer(service, id, events::last_seen(&ctx.head.headers)).await
             }
             (None, JobAction::Create) => submit::create(ctx, &service, target).await,

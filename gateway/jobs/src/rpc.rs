@@ -9,9 +9,9 @@ use lineside_wire::{Fault, FaultCode};
 use serde_json::{Map, Value};
 
 use crate::{
-    JobService,
+    JobService, file_id,
     options::{JobHeaders, WAIT_MAX},
-    request::{self, JobFilter, JobRequest, Watch},
+    request::{JobFilter, JobRequest, Watch},
     service::collected,
     submit,
 };
@@ -53,7 +53,7 @@ impl JobMethod {
         let rejected = |rejection: Rejection| invalid(rejection.message());
         let id = || {
             let id = params.get("id").and_then(Value::as_str);
-            request::id(id.ok_or_else(|| invalid("params: id is missing: the id of a job"))?)
+            file_id::id(id.ok_or_else(|| invalid("params: id is missing: the id of a job"))?)
                 .map_err(rejected)
         };
         Ok(JobCall::Request(match self {

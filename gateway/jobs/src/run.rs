@@ -18,17 +18,17 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use lineside_brokers::{MODEL_IDENTITY, Models};
 use lineside_gateway_core::{
-    auth::{Caller, Who},
-    body::OutBody,
+    admission::auth::{Caller, Who},
+    cluster::models,
     errors::Rejection,
     gateway::Gateway,
-    headers, models,
+    transport::{body::OutBody, headers},
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
 use lineside_wire::{EngineInfo, ModelInfo, ModelState, TaskInfo};
 use tokio::{sync::watch, time::Instant};
 
-use crate::{Jobs, auto_route, now, webhook};
+use crate::{auto_route, now, state::Jobs, webhook};
 
 /// How long a job has started before the balancer shows its call for certain.
 const SHOWN_AFTER: Duration = Duration::from_millis(20);
@@ -57,7 +57,7 @@ pub(crate) type Router = Arc<dyn Fn(JobRun) -> BoxFuture<'static, Response<OutBo
 /// Runs the jobs of this gateway until it leaves.
 pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut keys = gateway.shared.keys_changed.subscribe();
+        let mut keys = gateway.shared.auth.keys_changed.subscribe();
         // Before that, nobody's key is known to be good.
         let leaves = tokio::select! {
             known = keys.wait_for(|changes| *changes > 0) => known.is_err(),
@@ -67,8 +67,8 @@ pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBox
             return;
         }
         gateway.cluster.in_background();
-        if let Some(keeper) = jobs.keeper.get()
-            && let Err(error) = keeper.hold().await
+        if let Some(replicator) = jobs.replicator.get()
+            && let Err(error) = replicator.hold().await
         {
             tracing::error!(%error, "jobs that other members took over may run here too: the job store is \
                                      failing");
@@ -101,7 +101,7 @@ pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBox
             }
         };
         let models = ServedModels(&gateway);
-        let copied = async { jobs.keeper.wait().await.run().await };
+        let copied = async { jobs.replicator.wait().await.run().await };
         tokio::select! {
             () = webhook::tell(&gateway.shared, &jobs) => {}
             () = async { runner.run(stopped).await; jobs.brokers.close().await } => {}
@@ -111,8 +111,8 @@ pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBox
             () = jobs.brokers.run(&jobs.store, &models, &gateway.leaving) => {}
             () = copied => {}
         }
-        if let Some(keeper) = jobs.keeper.get() {
-            keeper.finish().await;
+        if let Some(replicator) = jobs.replicator.get() {
+            replicator.finish().await;
         }
     })
 }
@@ -128,7 +128,7 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
     };
     for owner in owners {
         let Owner::Key(id) = owner else { continue };
-        if gateway.shared.key_of(id).is_some() {
+        if gateway.shared.auth.key_of(id).is_some() {
             continue;
         }
         match jobs.store.cancel_all(owner, now()).await {
@@ -231,7 +231,7 @@ impl Drop for Run {
 impl Work for JobRuns {
     fn room(&self, model: &str) -> usize {
         let sessions = self.gateway.cluster.sessions(model);
-        let spare = sessions.spare().max(self.gateway.routed_capacity(model));
+        let spare = sessions.spare().max(self.gateway.shared.routing.capacity(&*self.gateway.cluster, model));
         spare.saturating_sub(self.running.unseen(sessions.nodes))
     }
 
@@ -248,7 +248,7 @@ impl Work for JobRuns {
         Box::pin(async move {
             let _run = run;
             let who = match owner {
-                Owner::Key(id) => match gateway.shared.key_of(id) {
+                Owner::Key(id) => match gateway.shared.auth.key_of(id) {
                     Some(key) => Who::Key(key),
                     None => {
                         cancel_revoked(&gateway, &jobs).await;

@@ -1,33 +1,40 @@
 //! The job service: one typed entry for HTTP, JSON-RPC, event streams and other gateways.
 
+pub(crate) mod brokers;
+pub mod feed;
+pub mod remote;
+pub(crate) mod replicas;
+
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use lineside_gateway_api::openai;
 use lineside_gateway_core::{
-    auth::{Caller, Permission},
+    admission::{
+        auth::{Caller, Permission},
+        egress::Egress,
+    },
     cluster::Cluster,
     errors::Rejection,
-    gateway::Gateway,
-    response::HttpResponse,
-    routing::Egress,
-    shared::Shared,
+    gateway::{Gateway, shared::Shared},
+    transport::response::HttpResponse,
 };
 use lineside_jobs::{Job, JobId, Owner, Page, Position, Status};
 use lineside_wire::NodeId;
 use tokio::time::Instant;
 
 use crate::{
-    Jobs, batches, brokers,
+    batch::{batches, files},
     document::{Prediction, Predictions, revision, status},
-    feed, files, now,
-    remote::{self, Lists},
-    replicas,
+    errors::{gone, rejection},
+    now,
     request::{JobFilter, JobRequest, Watch},
     run,
-    submit::{self, refused},
+    state::Jobs,
+    submit,
 };
+use remote::Lists;
 
 /// The jobs of the whole cluster, as one caller may see them.
 #[derive(Clone)]
@@ -54,7 +61,7 @@ impl JobService {
     /// Answers a request here, or has the gateway answer that keeps the job.
     pub(super) async fn call(&self, request: JobRequest) -> Result<HttpResponse, Rejection> {
         // At each call: a stream outlives the key that opened it.
-        self.shared().may(&self.caller, Permission::Infer, None)?;
+        self.shared().auth.may(&self.caller, Permission::Infer, None)?;
         if let Some(id) = request.id().filter(|id| Some(id.member) != self.own() && !self.is_forwarded) {
             return match remote::pass_on(self, id.member, &request).await {
                 Err(off) => replicas::answer(self, &request, id, off).await,
@@ -128,13 +135,13 @@ impl JobService {
         let job = find(self, jobs, id).await?;
         let changed = match request {
             JobRequest::Output(_) => {
-                let answer = jobs.store.answer(job.id).await.map_err(refused)?;
+                let answer = jobs.store.answer(job.id).await.map_err(rejection)?;
                 return output(self, &job, answer);
             }
             JobRequest::Cancel(_) => {
                 // Others may run it since this member was off: whoever does stops it. One that is gone, too, learns of it later.
-                if let Some(keeper) = jobs.keeper.get()
-                    && let Some(holder) = keeper.holder(&job).await
+                if let Some(replicator) = jobs.replicator.get()
+                    && let Some(holder) = replicator.holder(&job).await
                     && let Ok(answer) = remote::pass_on(self, holder, request).await
                 {
                     return Ok(answer);
@@ -152,9 +159,9 @@ impl JobService {
             }
             _ => Ok(Some(job)),
         };
-        let job = changed.map_err(refused)?.ok_or_else(gone)?;
+        let job = changed.map_err(rejection)?.ok_or_else(gone)?;
         let answer = match job.status {
-            Status::Succeeded => jobs.store.answer(job.id).await.map_err(refused)?,
+            Status::Succeeded => jobs.store.answer(job.id).await.map_err(rejection)?,
             _ => None,
         };
         document(self, &job, answer.as_ref())
@@ -177,7 +184,7 @@ impl JobService {
                 }
             };
             let row = |job: &Job| (Position::of(job), Prediction::of(job, None).json());
-            found.extend(own.map_err(refused)?.iter().map(row));
+            found.extend(own.map_err(rejection)?.iter().map(row));
         }
         found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
         replicas::unite(&mut found);
@@ -194,7 +201,7 @@ impl JobService {
 
 /// A retry runs the stored request as it is, so it cannot add the mark.
 async fn check_local_only(jobs: &Jobs, id: JobId) -> Result<(), Rejection> {
-    let Some(stored) = jobs.store.request(id).await.map_err(refused)? else { return Ok(()) };
+    let Some(stored) = jobs.store.request(id).await.map_err(rejection)? else { return Ok(()) };
     let mut marks = Egress::default().forbid(true).stored();
     if marks.all(|mark| stored.headers.contains(&mark)) {
         return Ok(());
@@ -261,19 +268,13 @@ pub(super) fn as_it_was(
 
 /// The job, if the caller may see it.
 async fn find(service: &JobService, jobs: &Jobs, id: JobId) -> Result<Job, Rejection> {
-    let id = match jobs.keeper.get() {
+    let id = match jobs.replicator.get() {
         // This member may have taken over a job of another one.
-        Some(keeper) if id.member != jobs.member => {
-            keeper.here(id).await.map_err(refused)?.ok_or_else(gone)?
+        Some(replicator) if id.member != jobs.member => {
+            replicator.here(id).await.map_err(rejection)?.ok_or_else(gone)?
         }
         _ => id,
     };
-    let job = jobs.store.get(id).await.map_err(refused)?;
+    let job = jobs.store.get(id).await.map_err(rejection)?;
     job.filter(|job| service.caller.sees(job.owner)).ok_or_else(gone)
-}
-
-/// One text for what is deleted and for what is somebody else's: whoever guesses learns nothing.
-pub(super) fn gone() -> Rejection {
-    let text = "there is no such job any more: it has expired (expires_at), or it is not one of yours";
-    Rejection::new(StatusCode::GONE, "JOB_GONE", text)
 }

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lineside_jobs::{EngineSecret, NatsConfig, Password, check_replication, check_servers};
+use lineside_jobs::{NatsConfig, Password, ReplicationSecret, check_replication, check_servers};
 
 /// How jobs are kept and run: the section `[jobs]` of the settings file.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +33,7 @@ pub struct JobsConfig {
     /// jobs are on this machine's disk alone.
     pub engine: Vec<String>,
     /// What lets members into these servers.
-    pub engine_secret: Option<EngineSecret>,
+    pub engine_secret: Option<ReplicationSecret>,
     /// NATS servers of the plant that keep copies of jobs.
     pub nats: Vec<String>,
     /// The file with the password of the user in their addresses.
@@ -87,7 +87,7 @@ impl JobsConfig {
     }
 
     /// The servers of `engine`, each reached through a port of its own on this machine's loopback, in the same order; for
-    /// [`Jobs::copy_to`](super::Jobs::copy_to). `None`: members run none.
+    /// [`Jobs::copy_to`](crate::state::Jobs::copy_to). `None`: members run none.
     pub fn copied_through(&self, ports: &[u16]) -> Option<NatsConfig> {
         (!self.engine.is_empty()).then(|| NatsConfig {
             servers: ports.iter().copied().map(NatsConfig::forwarded).collect(),
@@ -145,7 +145,7 @@ impl Default for JobsConfig {
 mod tests {
     use super::*;
 
-    fn check(members: &[&str], secret: Option<EngineSecret>, nats: &[&str]) -> Result<(), String> {
+    fn check(members: &[&str], secret: Option<ReplicationSecret>, nats: &[&str]) -> Result<(), String> {
         let all = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
         let (engine, nats) = (all(members), all(nats));
         let config = JobsConfig { engine, engine_secret: secret, nats, ..JobsConfig::default() };
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn one_three_or_five_members_keep_copies_with_a_secret_and_without_other_servers() {
-        let secret = || Some(EngineSecret::random());
+        let secret = || Some(ReplicationSecret::random());
         for members in [&[][..], &["press"], &["press", "weld", "paint"], &["a", "b", "c", "d", "e"]] {
             assert_eq!(check(members, secret(), &[]), Ok(()), "{members:?}");
         }

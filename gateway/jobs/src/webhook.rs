@@ -12,7 +12,7 @@ use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode, header};
-use lineside_gateway_core::{errors::Rejection, rfc3339, shared::Shared};
+use lineside_gateway_core::{errors::Rejection, gateway::shared::Shared, time};
 use lineside_http::{ClientOptions, Url};
 use lineside_jobs::{Job, Notice, Owner, PendingWebhook, Status, StoreError, UnixMs};
 use tokio::{
@@ -24,7 +24,7 @@ use self::{
     failures::Failure,
     queue::{Address, Entry, Queue, server_of},
 };
-use crate::{Jobs, document::Prediction, now};
+use crate::{document::Prediction, now, state::Jobs};
 
 /// How long a receiver has to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -316,7 +316,7 @@ async fn body(jobs: &Jobs, notice: &Notice) -> Result<String, StoreError> {
         _ => None,
     };
     let kind = if *is_end { "prediction.completed" } else { "prediction.started" };
-    let at = rfc3339::text(at(job, *is_end));
+    let at = time::text(at(job, *is_end));
     let document = Prediction::of(job, answer.as_ref()).json();
     Ok(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{at}\",{}", &document.get()[1..]))
 }

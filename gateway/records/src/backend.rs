@@ -6,6 +6,7 @@ use lineside_gateway_core::worker_pool;
 use lineside_records::{Bucket, Correction, Record, RecordId, Search, SeriesQuery};
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
@@ -35,11 +36,13 @@ pub enum Request {
 }
 
 /// A page of a search.
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[schemars(rename = "Records")]
 pub struct Found {
     /// The newest first.
     pub records: Vec<Record>,
     /// The cursor for the next page; `None` at the end.
+    #[schemars(with = "Option<String>")]
     pub next: Option<RecordId>,
     /// The names of the members whose records are missing.
     pub unreachable: Vec<String>,
@@ -48,7 +51,8 @@ pub struct Found {
 }
 
 /// Counts of verdicts over time.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, Serialize, JsonSchema)]
+#[schemars(rename = "RecordSeries")]
 pub struct Counted {
     /// The width of a bucket.
     pub step_ms: u64,

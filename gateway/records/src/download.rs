@@ -5,10 +5,12 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use lineside_gateway_core::{
-    body::{BodyError, OutBody},
+    admission::capacity::Permit,
     errors::invalid,
-    response::HttpResponse,
-    shared::Permit,
+    transport::{
+        body::{BodyError, OutBody},
+        response::HttpResponse,
+    },
 };
 use lineside_records::{PAGE_RECORDS_MAX, Search};
 use lineside_records_export::csv;

@@ -13,12 +13,10 @@ mod client;
 mod download;
 mod params;
 mod routes;
-mod schemas;
 mod service;
 
 pub use backend::{Counted, Found, RecordBackend, Request, unknown_record};
 pub use client::RecordsClient;
 pub use params::{Call, CorrectParams, GetParams, SearchParams, SeriesParams};
 pub use routes::answer;
-pub use schemas::schemas;
 pub use service::RecordService;

@@ -2,7 +2,7 @@
 
 use lineside_gateway_core::{
     errors::{excerpt, invalid},
-    route::form_decoded,
+    transport::query::form_decoded,
 };
 use lineside_records::{Filter, RecordId, Search, SeriesQuery, Verdict};
 use lineside_wire::Fault;

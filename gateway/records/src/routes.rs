@@ -4,10 +4,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
 use lineside_gateway_core::{
+    endpoints::{self, RecordAction},
     errors::{Rejection, invalid},
     request_context::RequestContext,
-    response::HttpResponse,
-    route::{self, RecordAction},
+    transport::response::HttpResponse,
 };
 use lineside_records::{Record, RecordId};
 use lineside_wire::{Fault, FaultCode};
@@ -57,8 +57,9 @@ async fn respond(
     let (permit, deadline) = (ctx.enter()?, ctx.deadline(None));
     let uri = ctx.head.uri.clone();
     let query = || fields_of(uri.query().unwrap_or_default());
-    let id =
-        || route::record_of(uri.path()).and_then(|id| id.parse::<RecordId>().ok()).ok_or_else(unknown_record);
+    let id = || {
+        endpoints::record_of(uri.path()).and_then(|id| id.parse::<RecordId>().ok()).ok_or_else(unknown_record)
+    };
     let call = match action {
         RecordAction::Search => Call::Search(read(query()?)?),
         RecordAction::Series => Call::Series(read(query()?)?),

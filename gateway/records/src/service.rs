@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
-    auth::{Caller, Permission, Who},
+    admission::auth::{Caller, Permission, Who},
     errors::invalid,
-    shared::Shared,
+    gateway::shared::Shared,
 };
 use lineside_records::{Correction, Record, RecordId, Search};
 use lineside_wire::{Fault, FaultCode};
@@ -50,7 +50,7 @@ impl RecordService {
             Call::Search(params) => self.search(self.scoped(*params)?, deadline).await,
             Call::Series(params) => {
                 let query = params.into_query(self.scope(), self.shared.now_ms())?;
-                self.shared.may(&self.caller, Permission::Records, query.model.as_deref())?;
+                self.shared.auth.may(&self.caller, Permission::Records, query.model.as_deref())?;
                 self.ask(Request::Series(query), deadline).await
             }
             Call::Get(GetParams { id }) => Ok(self.record(Permission::Records, &id, deadline).await?.1),
@@ -65,7 +65,7 @@ impl RecordService {
 
     /// Runs a search that is [scoped](Self::scoped).
     pub(crate) async fn search(&self, search: Search, deadline: Instant) -> Result<Bytes, Fault> {
-        self.shared.may(&self.caller, Permission::Records, search.filter.model.as_deref())?;
+        self.shared.auth.may(&self.caller, Permission::Records, search.filter.model.as_deref())?;
         self.ask(Request::Search(Box::new(search)), deadline).await
     }
 
@@ -77,7 +77,7 @@ impl RecordService {
     async fn correct(&self, params: CorrectParams, deadline: Instant) -> Result<Bytes, Fault> {
         let CorrectParams { id, verdict, label } = params;
         // The response is the record.
-        self.shared.may(&self.caller, Permission::Records, None)?;
+        self.shared.auth.may(&self.caller, Permission::Records, None)?;
         self.record(Permission::Correct, &id, deadline).await?;
         if verdict.is_none() && label.is_some() {
             return Err(invalid("a label needs a verdict: set it to ok or nok"));
@@ -94,7 +94,7 @@ impl RecordService {
         id: &RecordId,
         deadline: Instant,
     ) -> Result<(Record, Bytes), Fault> {
-        self.shared.may(&self.caller, permission, None)?;
+        self.shared.auth.may(&self.caller, permission, None)?;
         let json = self.ask(Request::Get(id.clone()), deadline).await?;
         let record: Record = decode(json.clone()).await?;
         // Not "denied", which would name the model.

@@ -1,6 +1,7 @@
 //! What the gateway says of its methods: an OpenRPC document, made out of the table of methods and the table of faults.
 
 mod manage;
+mod released;
 mod schemas;
 mod stations;
 

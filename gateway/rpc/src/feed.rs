@@ -13,12 +13,11 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use lineside_client::ClusterDiagnostic;
 use lineside_gateway_core::{
-    auth::{Caller, Permission},
-    gateway::Gateway,
-    shared::Shared,
-    upstream_report::UpstreamReport,
+    admission::auth::{Caller, Permission},
+    gateway::{Gateway, shared::Shared},
+    routing::report::UpstreamReport,
 };
-use lineside_wire::{ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing};
+use lineside_wire::{ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing, TaskSpec};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::{
@@ -106,6 +105,9 @@ pub(crate) struct News {
     /// The methods that change something, and that the caller may call.
     #[serde(skip_serializing_if = "Option::is_none")]
     may: Option<Vec<&'static str>>,
+    /// What each task takes, and its route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tasks: Option<&'static [&'static TaskSpec]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Box<RawValue>>,
     /// The problems and warnings that `lineside status` lists.
@@ -252,7 +254,7 @@ impl Snapshot {
         let list = cluster.members();
         let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
         let list = short_members(list);
-        let upstreams = UpstreamReport::of(shard);
+        let upstreams = UpstreamReport::of(&shard.shared.routing, &*shard.cluster);
         let machines = &shard.services.feed.machines;
         let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).show(Instant::now());
         Self {
@@ -284,8 +286,8 @@ impl Snapshot {
 
     /// The news for one page.
     pub(crate) fn news(&self, shared: &Shared, caller: &Caller, told: &mut SentParts) -> News {
-        let allows = |permission, model: Option<&str>| shared.allows(caller, permission, model);
-        let may = shared.changes_of(caller);
+        let allows = |permission, model: Option<&str>| shared.auth.allows(caller, permission, model);
+        let may = shared.auth.changes_of(caller);
         let sees = |model: &ModelInfo| allows(Permission::Models, Some(model.name.as_str()));
         let (models, activity) = if !allows(Permission::Models, None) {
             (None, None)
@@ -317,6 +319,7 @@ impl Snapshot {
         News {
             at: self.at,
             may: is_new.then_some(may),
+            tasks: is_new.then_some(TaskSpec::ALL),
             members,
             diagnostics,
             models,
@@ -370,7 +373,7 @@ mod tests {
     use lineside_wire::{MemberRow, ModelState, testing};
 
     use super::*;
-    use lineside_gateway_core::{auth::Origin, config::GatewayConfig};
+    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig};
 
     fn snapshot(calls: u32) -> Snapshot {
         let models = vec![short(&testing::model("weld", ModelState::Ready))];
@@ -405,7 +408,7 @@ mod tests {
     fn a_page_is_told_what_has_changed_and_nothing_twice() {
         let shared = Shared::new(GatewayConfig::default());
         let origin = Origin { address: std::net::Ipv4Addr::LOCALHOST.into(), certificate: None };
-        let caller = shared.anybody(&origin, &http::HeaderMap::new());
+        let caller = shared.auth.anybody(&origin, &http::HeaderMap::new());
         let mut told = SentParts::default();
         let first = snapshot(1).news(&shared, &caller, &mut told);
         assert!(first.may.is_some() && first.members.is_some() && first.models.is_some());

@@ -3,14 +3,16 @@
 use std::borrow::Cow;
 
 use futures_util::future::join_all;
-use lineside_gateway_core::routing::mark;
-use lineside_gateway_core::{
+use lineside_gateway_core::admission::egress::mark;
+use lineside_gateway_core::json::{
     bounded::{List, Text},
     encoding,
 };
 use lineside_wire::{BATCH_ENTRIES_MAX, Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
+
+pub(crate) use body::Body;
 
 /// Longest id, in bytes as it is written: it is held and sent back, and nobody counts so far.
 const ID_BYTES_MAX: usize = 4096;
@@ -251,6 +253,7 @@ fn written<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("our own types are JSON")
 }
 
+mod body;
 #[cfg(test)]
 mod spec;
 #[cfg(test)]

@@ -7,9 +7,9 @@ mod versions;
 
 use lineside_client::Standing;
 use lineside_gateway_core::{
-    auth::Caller,
-    management::Management,
-    shared::{Shared, in_time},
+    admission::auth::Caller,
+    cluster::{deadline::in_time, management::Management},
+    gateway::shared::Shared,
 };
 use lineside_wire::{Fault, FaultCode, MemberState, MembersResult, ModelName};
 use serde_json::{Value, json};
@@ -87,7 +87,7 @@ impl ManageCall {
             match self {
                 Self::WhoAmI => Ok(login::who_am_i(shard, caller)),
                 Self::LogOut => {
-                    shard.shared.log_out(caller);
+                    shard.shared.auth.log_out(caller);
                     Ok(json!({}))
                 }
                 Self::ListKeys => keys::list(shard, caller).await,

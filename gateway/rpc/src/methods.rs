@@ -12,15 +12,17 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use lineside_gateway_core::{
-    auth::{Caller, Permission},
-    cluster::{Change, Invitation, Order},
-    errors::known_so_far,
+    admission::auth::{Caller, Permission},
+    cluster::{
+        Change, Invitation, Order,
+        deadline::{in_time, shorter},
+        known_so_far, models,
+    },
+    endpoints::Route,
+    gateway::{described, shared::Shared},
     inference::TaskRoute,
-    models,
-    recent::{KeptImage, Record},
-    route::Route,
-    shared::{Shared, in_time, shorter},
-    upstream_report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
+    routing::report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
+    telemetry::recent::{KeptImage, Record},
 };
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_wire::{
@@ -28,6 +30,7 @@ use lineside_wire::{
     MembersResult, ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Role, StatisticsParams,
     StatisticsResult,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -126,7 +129,7 @@ pub enum RpcResult {
 }
 
 /// The result of `requests.list`: the latest first.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RequestsResult {
     /// Of those that succeeded, some of each second.
     requests: Vec<Record>,
@@ -134,12 +137,13 @@ pub struct RequestsResult {
 }
 
 /// The result of `requests.get`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct KeptRequest {
     /// Where it was sent to.
     path: String,
     /// The picture as it came, in base64.
     body: String,
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     answer: Box<RawValue>,
 }
 
@@ -169,7 +173,7 @@ impl RpcResult {
     /// What of it a caller may see: a key that is for some models alone is told of no others.
     pub(crate) fn seen_by(mut self, shared: &Shared, caller: &Caller) -> Self {
         let sees =
-            |permission, model: &ModelName| shared.may(caller, permission, Some(model.as_str())).is_ok();
+            |permission, model: &ModelName| shared.auth.may(caller, permission, Some(model.as_str())).is_ok();
         match &mut self {
             Self::Models(list) => list.models.retain(|model| sees(Permission::Models, &model.name)),
             Self::Statistics(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
@@ -178,7 +182,7 @@ impl RpcResult {
                 list.parts.retain(|counts| sees(Permission::Statistics, &counts.model));
             }
             Self::Requests(lists) => {
-                let sees_all = shared.allows(caller, Permission::Pictures, None);
+                let sees_all = shared.auth.allows(caller, Permission::Pictures, None);
                 for list in [&mut lists.requests, &mut lists.errors] {
                     // A request that failed before its model was known may have been for any.
                     list.retain(|one| {
@@ -293,7 +297,7 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
 /// # Errors
 /// `PERMISSION_DENIED`.
 pub fn may(shared: &Shared, caller: &Caller, row: &Row, model: Option<&str>) -> Result<(), Fault> {
-    row.permission.map_or(Ok(()), |permission| shared.may(caller, permission, model))
+    row.permission.map_or(Ok(()), |permission| shared.auth.may(caller, permission, model))
 }
 
 /// Answers a query.
@@ -305,7 +309,7 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
         Query::ClusterStatus => RpcResult::Status(cluster.status()),
         Query::Health => RpcResult::Health(health(shared.ready(cluster))),
         Query::Activity => RpcResult::Activity(feed::own_activity(&shard.services)),
-        Query::Upstreams => RpcResult::Upstreams(UpstreamReport::of(shard)),
+        Query::Upstreams => RpcResult::Upstreams(UpstreamReport::of(&shard.shared.routing, &*shard.cluster)),
         Query::Requests(after) => {
             let (requests, errors) = shared.recent.show(*after);
             RpcResult::Requests(RequestsResult { requests, errors })
@@ -323,7 +327,7 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
     match work {
         Work::ModelsGet(ModelParams { model, version }) => {
             let version = version.map(|version| version.to_string());
-            let models = models::described(gateway, model.as_str(), version.as_deref(), deadline).await;
+            let models = described(gateway, model.as_str(), version.as_deref(), deadline).await;
             let found = models::find(&models, model.as_str(), version.as_deref());
             Ok(RpcResult::Model(Box::new(found.map_err(|fault| known_so_far(cluster, fault))?.clone())))
         }

@@ -5,23 +5,28 @@ use std::{net::Ipv4Addr, sync::Arc};
 use bytes::Bytes;
 use lineside_gateway_api::predict;
 use lineside_gateway_core::{
-    auth::{Caller, Cost, Who},
+    admission::{
+        auth::{Caller, Who},
+        egress::mark,
+        limit::Cost,
+    },
     cluster::Cluster,
+    dispatch::{InferenceError, Inferred},
+    endpoints,
     errors::invalid,
-    headers::{AFFINITY_BYTES_MAX, new_request_id},
-    inference::{Envelope, GenerationRequest, Inference, InferenceError, Inferred, TensorRequest},
+    gateway::shared::Shared,
+    inference::{Envelope, GenerationRequest, Inference, TensorRequest},
     request_log::LoggedRequest,
-    route,
-    routing::mark,
-    shared::Shared,
-    upstream_report::UpstreamReport,
+    routing::report::UpstreamReport,
+    transport::headers::{AFFINITY_BYTES_MAX, new_request_id},
 };
-use lineside_gateway_jobs as jobs;
+use lineside_gateway_jobs::remote;
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_jobs::Owner;
 use lineside_mesh::{Incoming, NotSent, Served, Service};
 use lineside_wire::{
-    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, PayloadBuilder, decode_part, method,
+    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, ModelVersion, PayloadBuilder,
+    decode_part, method, summary::Prediction,
 };
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -67,7 +72,7 @@ impl GatewayRpc {
 
     /// Returns the current state of the gateway's upstreams and routes.
     pub fn upstreams(&self) -> UpstreamReport {
-        UpstreamReport::of(&self.shard)
+        UpstreamReport::of(&self.shard.shared.routing, &*self.shard.cluster)
     }
 
     /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
@@ -82,19 +87,19 @@ impl GatewayRpc {
         model: &str,
         image: Bytes,
         deadline: Instant,
-    ) -> Result<Bytes, Fault> {
+    ) -> Result<(ModelVersion, Prediction), Fault> {
         let (shard, now) = (&self.shard, Instant::now());
         let id = format!("{station}/{}", new_request_id().to_str().unwrap_or_default());
-        let mut logged = LoggedRequest::new(id.clone(), route::STATION, now);
+        let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
         logged.is_for(model);
         let caller = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
         let timeout = deadline.saturating_duration_since(now);
         let envelope = Envelope { has_permit: true, ..Envelope::new(now, Some(timeout)) };
         match predict::of_image(Inference::new(&shard.gateway, &caller, envelope), &id, model, image).await {
-            Ok(body) => {
-                logged.flight = Some(body.flight);
+            Ok(predict::Inspected { version, prediction, flight }) => {
+                logged.flight = Some(flight);
                 logged.end_as(&shard.shared, Ok(()));
-                Ok(body.bytes.into())
+                Ok((version, prediction))
             }
             Err(error) => Err(failed(shard, logged, error)),
         }
@@ -105,7 +110,7 @@ impl GatewayRpc {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let answered = match decode_part(&call.params) {
-                Ok(request) => jobs::remote::answer(&shard.gateway, shard.services.jobs(), request).await,
+                Ok(request) => remote::answer(&shard.gateway, shard.services.jobs(), request).await,
                 Err(fault) => Err(fault),
             };
             match answered {
@@ -139,7 +144,7 @@ impl GatewayRpc {
             payload.push(call.payload);
             let inference = Inference::new(&shard.gateway, &caller, envelope);
             match inference.infer(TensorRequest::new(params, payload)).await {
-                Ok(Inferred { reply: answer, flight, room: _room }) => {
+                Ok(Inferred { reply: answer, flight, room: _room, .. }) => {
                     logged.flight = Some(flight);
                     logged.end_as(&shard.shared, Ok(()));
                     let mut payload = PayloadBuilder::new();
@@ -189,7 +194,7 @@ impl GatewayRpc {
         let shard = Arc::clone(&self.shard);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
-            let _permit = match shard.shared.enter(client) {
+            let _permit = match shard.shared.capacity.enter(client) {
                 Ok(place) => place,
                 Err(fault) => return call.reply.fail(&fault, None),
             };
@@ -202,7 +207,7 @@ impl GatewayRpc {
     /// The call's row, and who calls, once it is charged.
     fn admit(&self, call: &Incoming) -> Result<(&'static Row, Caller), Fault> {
         // Who calls is told by its certificate alone, so nobody asks where it is.
-        let caller = self.shard.shared.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
+        let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
         // Models are charged where they are run.
         self.shard.charge(&caller, Cost::ONE)?;
         Ok((table::find(&call.method, Wire::Quic)?, caller))
@@ -223,7 +228,7 @@ fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(Logge
     // It has no id but that of its trace.
     let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
     let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
-    let mut logged = LoggedRequest::new(id, route::QUIC, call.arrived);
+    let mut logged = LoggedRequest::new(id, endpoints::QUIC, call.arrived);
     logged.is_for(model.as_str());
     context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
     let timeout = call.deadline.map(|deadline| deadline - call.arrived);

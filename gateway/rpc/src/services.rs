@@ -5,10 +5,14 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use lineside_gateway_core::{auth::Caller, cluster::Cluster, gateway::Gateway, shared::Shared};
+use lineside_gateway_core::{
+    admission::auth::Caller,
+    cluster::Cluster,
+    gateway::{Gateway, shared::Shared},
+};
 use lineside_gateway_jobs::{JobService, Jobs};
 use lineside_gateway_records::{RecordBackend, RecordService};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use crate::{feed::Feed, stations::StationBackend};
 
@@ -80,7 +84,7 @@ impl Shard {
     /// Creates a shard that calls nodes through `cluster`, and shuts down when `leaving` is cancelled.
     pub fn new(cluster: Arc<dyn Cluster>, services: Arc<Services>, leaving: CancellationToken) -> Arc<Self> {
         let shared = Arc::clone(&services.shared);
-        let gateway = Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() });
+        let gateway = Arc::new(Gateway::new(cluster, shared, leaving));
         Arc::new(Self { gateway, services })
     }
 

@@ -29,11 +29,13 @@ use http::StatusCode;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use lineside_gateway_core::{
-    body::{Pieces, Reservation},
     errors::Rejection,
-    headers,
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::{
+        body::{Pieces, Reservation},
+        headers,
+        response::HttpResponse,
+    },
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::sync::mpsc;

@@ -7,12 +7,12 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::errors::invalid;
 use lineside_gateway_core::{
-    auth::{Caller, Permission},
+    admission::auth::{Caller, Permission},
+    endpoints,
     errors::{Rejection, shown_name},
+    gateway::shared::Shared,
     request_context::RequestContext,
-    response::HttpResponse,
-    route,
-    shared::Shared,
+    transport::response::HttpResponse,
 };
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
@@ -159,7 +159,7 @@ pub fn answer_trigger<'a>(
             part: Option<Part>,
         }
 
-        let station = route::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
+        let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
         let (json, _room) = ctx.json().await?;
         let body =
             if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
@@ -189,7 +189,7 @@ fn rejection(fault: Fault) -> Rejection {
 }
 
 fn sees_addresses(shared: &Shared, caller: &Caller) -> bool {
-    shared.allows(caller, Permission::Cluster, None)
+    shared.auth.allows(caller, Permission::Cluster, None)
 }
 
 fn redact_station(row: &mut Map<String, Value>) {

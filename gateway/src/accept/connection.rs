@@ -24,7 +24,9 @@ use hyper::{
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use lineside_gateway_core::{
-    auth::Origin, body::OutBody, errors::Rejection, headers::request_id, self_wake, shared::Connection, tls,
+    admission::{auth::Origin, capacity::Connection},
+    errors::Rejection,
+    transport::{body::OutBody, headers::request_id, self_wake, tls},
 };
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_rpc::services::Shard;

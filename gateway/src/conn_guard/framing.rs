@@ -1,7 +1,7 @@
 //! Rejects requests whose framing or host is ambiguous. Pure.
 
 use http::{Version, header, request::Parts, uri::Authority};
-use lineside_gateway_core::{errors::Rejection, headers::OptionalHeaders as _};
+use lineside_gateway_core::{errors::Rejection, transport::headers::OptionalHeaders as _};
 
 use super::{ConnGuard, words::head_too_large};
 

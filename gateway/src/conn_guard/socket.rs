@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use lineside_gateway_core::tls::Encrypted;
+use lineside_gateway_core::transport::tls::Encrypted;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,

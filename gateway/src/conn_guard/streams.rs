@@ -16,7 +16,7 @@ use hyper::{
     body::{Body, Frame, SizeHint},
     rt::Executor,
 };
-use lineside_gateway_core::body::{BodyError, OutBody};
+use lineside_gateway_core::transport::body::{BodyError, OutBody};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -290,7 +290,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use lineside_gateway_core::body::Pieces;
+    use lineside_gateway_core::transport::body::Pieces;
 
     const MAX: Duration = Duration::from_secs(30);
 

@@ -1,6 +1,6 @@
 use std::net::Ipv4Addr;
 
-use lineside_gateway_core::shared::Shared;
+use lineside_gateway_core::gateway::shared::Shared;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
@@ -19,7 +19,7 @@ async fn a_client_that_never_stops_sending_leaves_others_their_turn() {
     let (stream, peer) = listener.accept().await.expect("its connection");
     let config = GatewayConfig::default();
     let patience = Patience::from(&config);
-    let place = Shared::new(config).connect(peer.ip()).expect("a place");
+    let place = Shared::new(config).capacity.connect(peer.ip()).expect("a place");
     let mut stream = WatchedStream::new(Socket::Plain(stream), Protocol::Http1, patience, place);
     stream.guard().begin();
 

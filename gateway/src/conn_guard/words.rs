@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use lineside_gateway_core::{errors::Rejection, headers::new_request_id};
+use lineside_gateway_core::{errors::Rejection, transport::headers::new_request_id};
 
 /// The answer in the place of hyper's empty one; `None` when `written` is nothing of that kind.
 pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use lineside_gateway_api::openai;
-use lineside_gateway_core::route::{Content, Operation, Verb, operations};
+use lineside_gateway_core::endpoints::{Content, Operation, Verb, operations};
 use serde_json::{Map, Value, json};
 
 use super::schemas::{named, schemas};

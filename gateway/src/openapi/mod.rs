@@ -1,6 +1,6 @@
 //! What the gateway says of its own paths: OpenAPI 3.1, and a page for people.
 //!
-//! The table of [routes](lineside_gateway_core::route) tells of every path, [`schemas`] of what goes in and comes out. gRPC and QUIC
+//! The table of [routes](lineside_gateway_core::endpoints) tells of every path, [`schemas`] of what goes in and comes out. gRPC and QUIC
 //! describe themselves (reflection, `docs/PROTOCOL.md`).
 
 mod document;
@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use lineside_gateway_core::response::HttpResponse;
+use lineside_gateway_core::transport::response::HttpResponse;
 
 /// `GET /openapi.json`.
 pub(crate) fn document() -> HttpResponse {

@@ -2,7 +2,7 @@
 //!
 //! Its list of operations is there without JavaScript; with it, the page reads `/openapi.json` and lets people try.
 
-use lineside_gateway_core::route::{Operation, operations};
+use lineside_gateway_core::endpoints::{Operation, operations};
 
 use super::document::TAGS;
 

@@ -5,10 +5,7 @@ use serde_json::{Value, json};
 use super::document::parameter;
 
 pub(super) fn schemas() -> Value {
-    let mut all = lineside_gateway_records::schemas();
-    // A query has them as one text.
-    all.as_object_mut().expect("schemas are an object").remove("RecordVerdicts");
-    all["Correction"] = json!({
+    json!({"Correction": {
         "type": "object",
         "required": ["verdict"],
         "properties": {
@@ -17,8 +14,7 @@ pub(super) fn schemas() -> Value {
         },
         "additionalProperties": false,
         "examples": [{"verdict": "nok", "label": "dent"}],
-    });
-    all
+    }})
 }
 
 pub(super) fn parameters() -> Value {

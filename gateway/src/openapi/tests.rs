@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use lineside_gateway_core::route::operations;
+use lineside_gateway_core::endpoints::operations;
 use serde_json::Value;
 
 use super::{

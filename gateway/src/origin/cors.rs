@@ -3,7 +3,7 @@
 //! Credentials are never allowed: a page sends its API key in a header, and gets nothing from the browser's certificates.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
-use lineside_gateway_core::response::HttpResponse;
+use lineside_gateway_core::transport::response::HttpResponse;
 
 use super::pattern::is_listed;
 

@@ -81,6 +81,16 @@ fn check(document: &Value, schema: &Value, value: &Value, at: &str) {
         let target = document.pointer(target.strip_prefix('#').unwrap()).unwrap();
         return check(document, target, value, at);
     }
+    // A type or null, and the variants of an enum with their descriptions.
+    if let Some([other, null]) = schema["anyOf"].as_array().map(Vec::as_slice)
+        && null["type"] == "null"
+        && !value.is_null()
+    {
+        return check(document, other, value, at);
+    }
+    if let Some(variants) = schema["oneOf"].as_array().filter(|_| value.is_string()) {
+        assert!(variants.iter().any(|variant| variant["const"] == *value), "{at} is {value}");
+    }
     let kind = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -125,7 +135,7 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
     let samples = ["surface-defects", "part-finder", "tray-inspection"];
     gate.line.further.lock().unwrap().extend(samples.map(|name| testing::model(name, ModelState::Ready)));
     // Who started the gateway may do all of it.
-    let login = gate.shared.make_login().to_string();
+    let login = gate.shared.auth.make_login().to_string();
     let own = [("X-Api-Key", login.as_str())];
     let job = r#"{"model":"add","input":{}}"#;
     let taken = gate.caller().await.post_with("/v1/predictions", &own, job).await.json();

@@ -39,7 +39,7 @@ impl Plant {
     fn with_gateway(jobs: JobsConfig, config: GatewayConfig) -> Self {
         let home = tempfile::tempdir().unwrap();
         let gate = gate(home.path(), jobs, config);
-        gate.shared.set_keys(Vec::new());
+        gate.shared.auth.set_keys(Vec::new());
         Self { gate, home }
     }
 
@@ -349,7 +349,7 @@ async fn what_was_taken_is_there_after_a_restart_and_runs() {
     let waits = location(&caller.post_with(ECHO, &[LATER], request(1.0)).await);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(caller.get(&waits).await.json()["status"], "starting");
-    after.shared.set_keys(Vec::new());
+    after.shared.auth.set_keys(Vec::new());
     until(&mut caller, &waits, "succeeded").await;
 }
 

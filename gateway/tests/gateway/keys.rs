@@ -1,9 +1,10 @@
 //! API keys at the gateway: who is let in, to what, how often, and until when.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyId, ApiKeyOrder, Authority, Trust, WholeApiKey};
 use lineside_gateway::{GatewayConfig, KeysMode, ModelControl};
+use lineside_wire::wall_clock;
 use serde_json::json;
 
 use crate::{
@@ -24,7 +25,7 @@ pub(crate) struct Office {
 impl Office {
     pub(crate) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "plant 2", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
         Self { authority, _home: home }
     }
 
@@ -40,18 +41,18 @@ impl Office {
     }
 
     pub(crate) fn key(&self, order: &ApiKeyOrder) -> String {
-        self.authority.create_key(order, SystemTime::now()).unwrap().to_string()
+        self.authority.create_key(order, wall_clock()).unwrap().to_string()
     }
 
     pub(crate) fn revoke(&self, key: &str) {
         let id: ApiKeyId = key.parse::<WholeApiKey>().unwrap().id();
-        self.authority.revoke_key(id, SystemTime::now()).unwrap().unwrap();
+        self.authority.revoke_key(id, wall_clock()).unwrap().unwrap();
     }
 
     /// What a member does when a new trust list comes.
     pub(crate) fn tell(&self, gate: &Gate) {
         let trust = Trust::own(&self.authority.trust().unwrap()).unwrap();
-        gate.shared.set_keys(trust.keys().to_vec());
+        gate.shared.auth.set_keys(trust.keys().to_vec());
     }
 }
 
@@ -112,7 +113,7 @@ async fn a_key_that_is_not_valid_is_refused_in_the_same_words_whatever_is_wrong(
     let gate = Gate::open();
     let office = Office::new();
     let good = office.key(&Office::order("press-7"));
-    let long_ago = SystemTime::now() - Duration::from_secs(7_200);
+    let long_ago = wall_clock() - Duration::from_secs(7_200);
     let short = ApiKeyOrder { lifetime: Some(Duration::from_secs(3_600)), ..Office::order("old") };
     let expired = office.authority.create_key(&short, long_ago).unwrap().to_string();
     office.tell(&gate);

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, ApiKeyState, WholeApiKey};
-use lineside_gateway::management::{Management, Reading};
+use lineside_gateway::{
+    management::{Management, Reading},
+    records::Found,
+};
 use lineside_gateway_records::{RecordBackend, Request};
 use lineside_wire::{
     DesiredModel, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult,
@@ -100,6 +103,9 @@ impl RecordBackend for MadeUp {
             "prediction_omitted": false, "durations": {"total_ms": 1.5},
             "image": {"media_type": "application/octet-stream", "bytes": 4},
         });
+        // With every field, as a member writes it.
+        let page = json!({"records": [record], "unreachable": [], "recording": true});
+        let record = json!(serde_json::from_value::<Found>(page).unwrap().records[0]);
         let response = match request {
             // Only a search without a scope finds it.
             Request::Search(search) => {

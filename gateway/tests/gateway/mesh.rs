@@ -1,6 +1,6 @@
 //! The gateway over QUIC: real certificates, and two meshes.
 
-use std::{net::Ipv4Addr, sync::Arc, time::SystemTime};
+use std::{net::Ipv4Addr, sync::Arc};
 
 use lineside_certs::{Authority, Identity, Subject};
 use lineside_gateway::{GatewayConfig, GatewayRpc, Services, Shared};
@@ -8,7 +8,7 @@ use lineside_mesh::{
     CallFailure, Destination, Incoming, Mesh, MeshConfig, Outbound, Reply, Served, Service,
     testing::TestPresence,
 };
-use lineside_wire::{InferParams, Parameters, Role, Tensor, join_tensors, method};
+use lineside_wire::{InferParams, Parameters, Role, Tensor, join_tensors, method, wall_clock};
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::{gate::PATIENCE, line::Line};
 
 /// A client, and the gateway that it calls.
-pub(crate) struct Floor {
+pub(crate) struct TestCluster {
     pub(crate) line: Arc<Line>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) gateway: Mesh,
@@ -33,7 +33,7 @@ impl Service for Nothing {
     }
 }
 
-impl Floor {
+impl TestCluster {
     pub(crate) fn new(config: GatewayConfig) -> Self {
         Self::with(config, Role::Client)
     }
@@ -41,10 +41,10 @@ impl Floor {
     /// The same, with a caller of this role.
     pub(crate) fn with(config: GatewayConfig, role: Role) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         let identity = |role: Role, name: &str| {
             let directory = home.path().join(name);
-            let issued = authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+            let issued = authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
             Identity::store(&directory, &issued).unwrap();
             Arc::new(Identity::load(&directory).unwrap())
         };

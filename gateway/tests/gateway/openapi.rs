@@ -215,7 +215,7 @@ async fn every_route_answers_as_the_document_says() {
     let _home = jobs::take_without_running(&gate);
     let _press = crate::stations::Press::at(&gate);
     let _records = MadeUp("add").records_at(&gate);
-    let login = gate.shared.make_login();
+    let login = gate.shared.auth.make_login();
     let mut operations = Operation::all(&document);
     assert!(40 < operations.len(), "{}", operations.len());
     let mut wrong = Vec::new();
@@ -241,6 +241,7 @@ async fn every_route_answers_as_the_document_says() {
         }
         operation.code = gate
             .shared
+            .auth
             .make_login_code(
                 lineside_gateway::Operator { name: "anna".to_owned(), has_passphrase: false },
                 gate.address,

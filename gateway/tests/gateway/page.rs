@@ -99,7 +99,7 @@ async fn orders_need_a_key_that_names_them() {
 #[tokio::test]
 async fn the_login_works_from_this_machine_alone() {
     let gate = Gate::open();
-    let login = gate.shared.make_login().to_string();
+    let login = gate.shared.auth.make_login().to_string();
     let mut caller = gate.caller().await;
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "tokens.create", "params": {}}).to_string();
     let key = ("X-Api-Key", login.as_str());
@@ -120,7 +120,7 @@ async fn what_others_sent_is_seen_with_the_right_alone() {
         assert_eq!(caller.post_with("/v2/models/surface/predict", &named, picture).await.status, 200);
     }
     assert_eq!(caller.post("/v2/models/add/infer", "{}").await.status, 400);
-    let login = gate.shared.make_login().to_string();
+    let login = gate.shared.auth.make_login().to_string();
     let call = |method: &str, id: &str| {
         json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": {"id": id}}).to_string()
     };

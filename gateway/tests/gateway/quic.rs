@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use crate::{
     gate::{PATIENCE, config, eventually},
     line::PRESS,
-    mesh::{Floor, infer},
+    mesh::{TestCluster, infer},
 };
 
-impl Floor {
+impl TestCluster {
     async fn ask<P: Serialize, T: serde::de::DeserializeOwned>(&self, method: &'static str, params: P) -> T {
         let reply = self.call(Outbound::new(method, params)).await.unwrap();
         decode_part(&reply.result).unwrap()
@@ -47,62 +47,62 @@ fn numbers(name: &str, values: &[f32]) -> Tensor {
 
 #[tokio::test]
 async fn a_peer_runs_models_and_asks_for_the_cluster_over_quic() {
-    let floor = Floor::new(config());
+    let cluster = TestCluster::new(config());
     let reply =
-        floor.call(infer("add", &[numbers("a", &[1.0, 2.0]), numbers("b", &[3.0, 4.0])])).await.unwrap();
+        cluster.call(infer("add", &[numbers("a", &[1.0, 2.0]), numbers("b", &[3.0, 4.0])])).await.unwrap();
     let result: InferResult = decode_part(&reply.result).unwrap();
     let outputs = split_tensors(result.outputs, &reply.payload).unwrap();
     assert_eq!(outputs, [numbers("sum", &[4.0, 6.0])]);
     let report = reply.report.unwrap();
     assert_eq!((report.node, report.attempts), (PRESS, 2));
     // Each input lies at its place in the one payload that came.
-    let (_, chunks) = floor.line.last_call();
+    let (_, chunks) = cluster.line.last_call();
     let payload: Bytes = chunks.concat().into();
     assert_eq!((payload.len(), chunks.len()), (72, 1));
 
     let large = Tensor::new("x", Datatype::Uint8, vec![1 << 20], vec![7; 1 << 20].into()).unwrap();
-    let reply = floor.call(infer("echo", &[large])).await.unwrap();
+    let reply = cluster.call(infer("echo", &[large])).await.unwrap();
     assert_eq!(reply.payload.len(), 1 << 20);
 
     let nothing = Parameters::new();
-    assert_eq!(floor.ask::<_, ModelsResult>(method::MODELS_LIST, &nothing).await.models.len(), 4);
-    assert_eq!(floor.ask::<_, MembersResult>(method::CLUSTER_MEMBERS, &nothing).await.members.len(), 3);
-    assert!(floor.ask::<_, Health>(method::HEALTH, &nothing).await.ready);
+    assert_eq!(cluster.ask::<_, ModelsResult>(method::MODELS_LIST, &nothing).await.models.len(), 4);
+    assert_eq!(cluster.ask::<_, MembersResult>(method::CLUSTER_MEMBERS, &nothing).await.members.len(), 3);
+    assert!(cluster.ask::<_, Health>(method::HEALTH, &nothing).await.ready);
     let params = ModelParams { model: "add".parse().unwrap(), version: None };
-    assert_eq!(floor.ask::<_, ModelInfo>(method::MODELS_GET, params).await.version.0, 2);
-    floor.client.shutdown().await;
-    floor.gateway.shutdown().await;
+    assert_eq!(cluster.ask::<_, ModelInfo>(method::MODELS_GET, params).await.version.0, 2);
+    cluster.client.shutdown().await;
+    cluster.gateway.shutdown().await;
 }
 
 #[tokio::test]
 async fn models_are_changed_and_counted_by_the_same_methods_and_who_may_is_told_by_the_certificate() {
-    let floor = Floor::with(config(), Role::Admin);
+    let cluster = TestCluster::with(config(), Role::Admin);
     let params = ChangeParams { model: "add".parse().unwrap(), version: None, nodes: Vec::new() };
-    let loaded: ChangeResult = floor.ask(method::MODELS_LOAD, &params).await;
+    let loaded: ChangeResult = cluster.ask(method::MODELS_LOAD, &params).await;
     assert_eq!((loaded.models.len(), loaded.nodes[0].node, loaded.nodes[0].done), (2, PRESS, true));
-    let counted: StatisticsResult = floor.ask(method::MODELS_STATISTICS, Parameters::new()).await;
+    let counted: StatisticsResult = cluster.ask(method::MODELS_STATISTICS, Parameters::new()).await;
     assert_eq!(counted.models.len(), 3);
-    assert_eq!(floor.ask::<_, ClusterStatus>(method::CLUSTER_STATUS, Parameters::new()).await.models, 4);
-    floor.fails(Outbound::new(method::MODELS_LOAD, "no params"), FaultCode::InvalidParams).await;
+    assert_eq!(cluster.ask::<_, ClusterStatus>(method::CLUSTER_STATUS, Parameters::new()).await.models, 4);
+    cluster.fails(Outbound::new(method::MODELS_LOAD, "no params"), FaultCode::InvalidParams).await;
     // The member itself serves what is streamed; the document is JSON's.
-    floor.fails(Outbound::new(method::CLUSTER_WATCH, Parameters::new()), FaultCode::MethodNotFound).await;
+    cluster.fails(Outbound::new(method::CLUSTER_WATCH, Parameters::new()), FaultCode::MethodNotFound).await;
 
-    let floor = Floor::new(config());
-    floor.fails(Outbound::new(method::MODELS_UNLOAD, &params), FaultCode::PermissionDenied).await;
-    assert!(floor.line.changes.lock().unwrap().is_empty());
+    let cluster = TestCluster::new(config());
+    cluster.fails(Outbound::new(method::MODELS_UNLOAD, &params), FaultCode::PermissionDenied).await;
+    assert!(cluster.line.changes.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn wrong_calls_are_faults_with_the_same_names_as_over_http() {
-    let floor = Floor::new(config());
-    assert_eq!(floor.fault(infer("paint", &[])).await, FaultCode::ModelNotFound);
-    assert_eq!(floor.fault(infer("busy", &[])).await, FaultCode::Busy);
-    assert_eq!(floor.fault(infer("lost", &[])).await, FaultCode::Lost);
-    assert_eq!(floor.fault(infer("add", &[])).await, FaultCode::InvalidParams);
+    let cluster = TestCluster::new(config());
+    assert_eq!(cluster.fault(infer("paint", &[])).await, FaultCode::ModelNotFound);
+    assert_eq!(cluster.fault(infer("busy", &[])).await, FaultCode::Busy);
+    assert_eq!(cluster.fault(infer("lost", &[])).await, FaultCode::Lost);
+    assert_eq!(cluster.fault(infer("add", &[])).await, FaultCode::InvalidParams);
     for (length, found) in [(128, None), (129, Some(FaultCode::InvalidParams))] {
         let mut drawn = infer("echo", &[]);
         drawn.context.affinity = Some("x".repeat(length));
-        let fault = floor.call(drawn).await.err().map(|failure| match failure {
+        let fault = cluster.call(drawn).await.err().map(|failure| match failure {
             CallFailure::Fault { fault, .. } => fault.code,
             other => panic!("{other}"),
         });
@@ -110,8 +110,8 @@ async fn wrong_calls_are_faults_with_the_same_names_as_over_http() {
     }
     let mut short = infer("stuck", &[]);
     short.context.timeout_us = Some(50_000);
-    assert_eq!(floor.fault(short).await, FaultCode::DeadlineExceededRunning);
-    let failure = floor.call(Outbound::new(method::INFER, "no params")).await;
+    assert_eq!(cluster.fault(short).await, FaultCode::DeadlineExceededRunning);
+    let failure = cluster.call(Outbound::new(method::INFER, "no params")).await;
     assert!(
         matches!(failure, Err(CallFailure::Fault { fault, .. }) if fault.code == FaultCode::InvalidParams)
     );
@@ -119,22 +119,22 @@ async fn wrong_calls_are_faults_with_the_same_names_as_over_http() {
 
 #[tokio::test]
 async fn the_limits_are_those_of_the_whole_gateway() {
-    let floor = Floor::new(GatewayConfig { in_flight_max: 1, ..config() });
-    let waits = floor.call(infer("slow", &[]));
+    let cluster = TestCluster::new(GatewayConfig { in_flight_max: 1, ..config() });
+    let waits = cluster.call(infer("slow", &[]));
     let second = async {
-        eventually("the call waits", async || floor.line.waiting.load(Ordering::SeqCst) == 1).await;
-        let fault = floor.fault(infer("echo", &[])).await;
-        floor.line.go.add_permits(1);
+        eventually("the call waits", async || cluster.line.waiting.load(Ordering::SeqCst) == 1).await;
+        let fault = cluster.fault(infer("echo", &[])).await;
+        cluster.line.go.add_permits(1);
         fault
     };
     let (first, second) = tokio::join!(waits, second);
     assert!(first.is_ok());
     assert_eq!(second, FaultCode::Busy);
 
-    let floor = Floor::new(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
+    let cluster = TestCluster::new(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
     let mut codes = Vec::new();
     for _ in 0..6 {
-        if let Err(CallFailure::Fault { fault, .. }) = floor.call(infer("echo", &[])).await {
+        if let Err(CallFailure::Fault { fault, .. }) = cluster.call(infer("echo", &[])).await {
             assert!(fault.retry_after_ms.is_some_and(|wait| 0 < wait));
             codes.push(fault.code);
         }
@@ -144,29 +144,29 @@ async fn the_limits_are_those_of_the_whole_gateway() {
 
 #[tokio::test]
 async fn a_peer_that_takes_its_call_back_frees_the_cluster() {
-    let floor = Floor::new(config());
+    let cluster = TestCluster::new(config());
     let cancelled = async {
-        let mut call = Box::pin(floor.call(infer("slow", &[])));
+        let mut call = Box::pin(cluster.call(infer("slow", &[])));
         loop {
             tokio::select! {
                 _ = &mut call => panic!("it has no answer"),
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
             }
-            if floor.line.waiting.load(Ordering::SeqCst) > 0 {
+            if cluster.line.waiting.load(Ordering::SeqCst) > 0 {
                 return;
             }
         }
     };
     timeout(PATIENCE, cancelled).await.expect("the call arrives");
-    eventually("no call waits", async || floor.line.waiting.load(Ordering::SeqCst) == 0).await;
-    assert!(0 < floor.line.dropped.load(Ordering::SeqCst));
+    eventually("no call waits", async || cluster.line.waiting.load(Ordering::SeqCst) == 0).await;
+    assert!(0 < cluster.line.dropped.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
 async fn a_gateway_that_leaves_sends_its_peers_elsewhere() {
-    let floor = Floor::new(config());
-    floor.shared.leave();
-    assert_eq!(floor.fault(infer("echo", &[])).await, FaultCode::Draining);
-    let health: Health = floor.ask(method::HEALTH, Parameters::new()).await;
+    let cluster = TestCluster::new(config());
+    cluster.shared.leave();
+    assert_eq!(cluster.fault(infer("echo", &[])).await, FaultCode::Draining);
+    let health: Health = cluster.ask(method::HEALTH, Parameters::new()).await;
     assert_eq!(health.reason.as_deref(), Some("this gateway is leaving"));
 }

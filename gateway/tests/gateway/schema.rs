@@ -56,6 +56,14 @@ fn broken(document: &Value, (word, wanted, schema): (&str, &Value, &Value), valu
         "minItems" => number(f64::ge, length(value.as_array().map(Vec::len))),
         "maxItems" => number(f64::le, length(value.as_array().map(Vec::len))),
         "minLength" => number(f64::ge, length(value.as_str().map(str::len))),
+        "maxLength" => number(f64::le, length(value.as_str().map(str::len))),
+        "pattern" => value.as_str().is_none_or(|text| match wanted.as_str().expect("a text") {
+            "^[0-9]+$" => !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()),
+            "^[0-9a-f]{32}$" => {
+                text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+            }
+            other => panic!("the pattern {other} is not known here: add it"),
+        }),
         "minimum" => number(f64::ge, value.as_f64()),
         "maximum" => number(f64::le, value.as_f64()),
         "description" | "examples" | "default" | "contentMediaType" | "contentEncoding" => true,

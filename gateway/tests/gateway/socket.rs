@@ -1,13 +1,11 @@
 //! JSON-RPC over WebSocket, with a client that frames its words by the library and its handshake by hand.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, SystemTime},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures_util::{SinkExt, StreamExt};
 use lineside_certs::{ApiKeyOrder, Authority, Trust};
 use lineside_gateway::GatewayConfig;
+use lineside_wire::wall_clock;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -443,7 +441,7 @@ async fn unfinished_messages_share_the_room_of_all_bodies() {
 #[tokio::test]
 async fn a_socket_may_no_more_than_its_key_may_now() {
     let home = tempfile::tempdir().unwrap();
-    let now = SystemTime::now();
+    let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let order = ApiKeyOrder {
         name: "camera".to_owned(),
@@ -455,7 +453,7 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
     };
     let key = authority.create_key(&order, now).unwrap();
     let gate = Gate::open();
-    let tell = || gate.shared.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
+    let tell = || gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
     tell();
     let (mut socket, _) = Socket::open_with(&gate, &format!("X-Api-Key: {key}\r\n"), 1 << 20).await;
     socket.call_and_first_news().await;

@@ -1,14 +1,10 @@
 //! HTTPS: with and without a certificate of the client's, and its end.
 
-use std::{
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use lineside_certs::{Authority, Clock, Identity, Revoke, Subject, Trust, server_name_of, web_provider};
 use lineside_gateway::{GatewayConfig, Shared, WebTls, WebTlsError};
-use lineside_wire::Role;
+use lineside_wire::{Role, wall_clock};
 use rustls::{
     ClientConfig, ProtocolVersion, RootCertStore, SupportedProtocolVersion,
     version::{TLS12, TLS13},
@@ -36,7 +32,7 @@ struct Office {
 impl Office {
     fn open() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
+        let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         let gateway = issue(&home, &authority, Role::Gateway, "gateway");
         Self { home, authority, gateway }
     }
@@ -101,7 +97,7 @@ impl Office {
 }
 
 fn issue(home: &TempDir, authority: &Authority, role: Role, name: &str) -> Identity {
-    let issued = authority.issue(&Subject::new(role, name), SystemTime::now()).unwrap();
+    let issued = authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
     let directory = home.path().join(name);
     Identity::store(&directory, &issued).unwrap();
     Identity::load(&directory).unwrap()
@@ -192,7 +188,7 @@ async fn who_is_revoked_loses_its_connection_and_gets_no_other() {
         (200.try_into().unwrap(), 200)
     );
 
-    office.authority.revoke(&Revoke::Node(camera.node()), SystemTime::now()).unwrap();
+    office.authority.revoke(&Revoke::Node(camera.node()), wall_clock()).unwrap();
     office.replace(&tls);
     one.write("GET /v2 HTTP/1.1\r\nHost: x\r\n\r\n").await;
     one.closed().await;

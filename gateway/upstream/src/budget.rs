@@ -31,6 +31,7 @@ use std::{
 };
 
 use lineside_disk::FileWorker;
+use lineside_wire::wall_clock;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
@@ -264,7 +265,7 @@ impl Drop for Demand<'_> {
 
 impl Shared {
     fn now(&self) -> Now {
-        let wall = self.opened.get().map_or_else(SystemTime::now, |opened| (opened.clock)());
+        let wall = self.opened.get().map_or_else(wall_clock, |opened| (opened.clock)());
         Now::new(wall, Instant::now().into_std())
     }
 

@@ -65,7 +65,7 @@ impl ErrorResponse<'_> {
                 retry_after: self.retry_after(&json),
                 ..quoting(Full, Health::Healthy, "is busy")
             },
-            _ if crate::openai::is_context_error(self.body) => {
+            _ if crate::context_overflow::is_context_error(self.body) => {
                 quoting(Context, Health::Healthy, "rejected the prompt as too long")
             }
             413 => CallFailure {

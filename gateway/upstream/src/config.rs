@@ -3,6 +3,7 @@
 use std::{fmt, path::PathBuf, time::Duration};
 
 use lineside_wire::ModelName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// All upstreams and routes. Every target's upstream exists, and names are unique.
@@ -115,7 +116,8 @@ pub enum UnsureMode {
 }
 
 /// Why a target is used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RouteReason")]
 #[serde(rename_all = "lowercase")]
 pub enum Reason {
     /// No node serves the model.

@@ -18,9 +18,12 @@ mod call;
 mod classify;
 pub mod config;
 pub mod conform;
+mod context_overflow;
 mod credentials;
+mod dispatch;
 mod error;
 mod exchange;
+mod extensions;
 mod lineside;
 #[cfg(test)]
 mod mock;
@@ -33,8 +36,9 @@ pub mod unsure;
 mod upstream;
 
 pub use call::{Forwarding, HOPS, UNSURE, UpstreamReply};
+pub use context_overflow::is_context_fault;
 pub use error::{UpstreamError, UpstreamFailure};
 #[doc(hidden)]
 pub use oip::fuzz_response;
-pub use openai::{UpstreamStream, fuzzing, is_context_fault};
+pub use openai::{UpstreamStream, fuzzing};
 pub use upstream::{Upstream, UpstreamStatus};

@@ -22,7 +22,7 @@ use crate::{
 /// An upstream that is known to read binary tensors, so that no scripted response goes to that question.
 pub(crate) fn upstream(config: UpstreamConfig) -> Arc<Upstream> {
     let upstream = Upstream::new(config, Arc::default());
-    *upstream.extensions() = Some(Arc::new(crate::oip::Extensions::binary()));
+    *upstream.extensions() = Some(Arc::new(crate::extensions::Extensions::binary()));
     upstream
 }
 

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use crate::{
     Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
     exchange::{Exchange, HttpCall},
+    extensions::Extensions,
 };
-pub(crate) use request::Extensions;
 use response::Layout;
 pub use response::fuzz_response;
 

@@ -19,8 +19,6 @@ mod tests;
 mod tool_calls;
 
 pub(crate) use embeddings::embed;
-pub(crate) use errors::is_context_error;
-pub use errors::is_context_fault;
 pub(crate) use models::describe;
 pub use stream::UpstreamStream;
 pub(crate) use stream::generate;

@@ -6,19 +6,16 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use lineside_wire::{GenerateParams, InferParams, ModelInfo, PayloadBuilder, Task};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    Forwarding, UpstreamError, UpstreamFailure, UpstreamReply, UpstreamStream,
+    UpstreamError, UpstreamFailure,
     admission::Admission,
     budget::{Budget, Usage},
     config::{Protocol, UpstreamConfig},
     credentials::CredentialCache,
     error::CallFailure,
-    lineside, oip, openai,
+    extensions::Extensions,
 };
 
 /// The default of Lineside's `gateway.deadline_max`, above which it rejects a request's timeout.
@@ -39,7 +36,7 @@ pub struct Upstream {
     /// The longest timeout that a Lineside upstream is known to take.
     pub(crate) timeout_ms_max: AtomicU32,
     /// Of the Open Inference Protocol; `None` until the server has listed them.
-    extensions: Mutex<Option<Arc<oip::Extensions>>>,
+    extensions: Mutex<Option<Arc<Extensions>>>,
 }
 
 /// An upstream as one gateway sees it now.
@@ -71,7 +68,7 @@ impl Upstream {
             probers: config.urls.iter().map(|_| Notify::new()).collect(),
             timeout_ms_max: LINESIDE_TIMEOUT_MS_MAX.into(),
             extensions: Mutex::new(
-                (config.protocol != Protocol::Oip).then(|| Arc::new(oip::Extensions::binary())),
+                (config.protocol != Protocol::Oip).then(|| Arc::new(Extensions::binary())),
             ),
             config,
             budget,
@@ -117,66 +114,6 @@ impl Upstream {
         if admission.urls_available() == 0 { 0 } else { free as usize }
     }
 
-    /// Runs tensors or a task. `params.model` is ignored; `params.version` is passed on where the protocol has versions.
-    pub fn infer<'a>(
-        self: &'a Arc<Self>,
-        params: &'a InferParams,
-        payload: &'a PayloadBuilder,
-        forwarding: Forwarding<'a>,
-    ) -> BoxFuture<'a, Result<UpstreamReply, UpstreamError>> {
-        Box::pin(async move {
-            use Protocol::{Lineside, Oip, OpenAi};
-
-            match (params.task, self.config.protocol) {
-                (None, Lineside | Oip) => oip::infer(self, params, payload, forwarding).await,
-                (Some(Task::Predict), Lineside) => lineside::predict(self, params, payload, forwarding).await,
-                (Some(Task::Embed), Lineside | OpenAi) => {
-                    openai::embed(self, params, payload, forwarding).await
-                }
-                (None, OpenAi) => Err(self.unsupported("tensors need the protocol `oip` or `lineside`")),
-                (Some(Task::Predict), Oip | OpenAi) => {
-                    Err(self.unsupported("predictions need the protocol `lineside`"))
-                }
-                (Some(Task::Embed), Oip) => {
-                    Err(self.unsupported("embeddings need the protocol `openai` or `lineside`"))
-                }
-            }
-        })
-    }
-
-    /// Starts a generation, and waits for its first token. `prompt` is the document that nodes read; `patience` is the
-    /// longest wait from one token to the next.
-    pub fn generate<'a>(
-        self: &'a Arc<Self>,
-        params: &'a GenerateParams,
-        prompt: &'a Bytes,
-        patience: Duration,
-        forwarding: Forwarding<'a>,
-    ) -> BoxFuture<'a, Result<UpstreamStream, UpstreamError>> {
-        Box::pin(async move {
-            if self.config.protocol == Protocol::Oip {
-                return Err(self.unsupported("text generation needs the protocol `openai` or `lineside`"));
-            }
-            openai::generate(self, params, prompt, patience, forwarding).await
-        })
-    }
-
-    /// Asks what the upstream says of a model, in the version that serves. It is not charged to the budget.
-    /// `ModelInfo::name` is a placeholder where `model` is no valid name.
-    pub fn describe<'a>(
-        self: &'a Arc<Self>,
-        model: &'a str,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<ModelInfo, UpstreamError>> {
-        Box::pin(async move {
-            match self.config.protocol {
-                Protocol::Lineside => lineside::describe(self, model, deadline).await,
-                Protocol::Oip => oip::describe(self, model, deadline).await,
-                Protocol::OpenAi => openai::describe(self, model, deadline).await,
-            }
-        })
-    }
-
     /// The counted error for a request that the protocol cannot carry.
     pub(crate) fn unsupported(&self, problem: impl Display) -> UpstreamError {
         let text = format!("cannot take this request: {problem}");
@@ -201,7 +138,7 @@ impl Upstream {
             .map_or(deadline, |end| end.min(deadline))
     }
 
-    pub(crate) fn extensions(&self) -> MutexGuard<'_, Option<Arc<oip::Extensions>>> {
+    pub(crate) fn extensions(&self) -> MutexGuard<'_, Option<Arc<Extensions>>> {
         self.extensions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

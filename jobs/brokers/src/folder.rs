@@ -43,7 +43,7 @@ use tokio::{
 
 use crate::{
     BrokerConfig, Member,
-    session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    session::{Acknowledgement, Answer, Connection, Delivery, Link, Lost, Message},
     standing::Standing,
 };
 use claims::BEAT;
@@ -248,9 +248,9 @@ impl Link for Folder {
 
     const CAN_REQUEUE: bool = true;
 
-    async fn acknowledge(&self, source: Source, verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, source: Source, verdict: Acknowledgement) -> Result<(), Lost> {
         // Any other file stays claimed until it has its result.
-        if verdict != Verdict::Requeue {
+        if verdict != Acknowledgement::Requeue {
             return Ok(());
         }
         let give_back = move |sight: &Sight, now| {

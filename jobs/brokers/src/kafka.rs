@@ -35,7 +35,7 @@ use crate::{
     hex::{from_hex, to_hex},
     request::{Content, PART},
     session::{
-        Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
+        Acknowledgement, Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message,
     },
 };
 
@@ -283,7 +283,7 @@ impl Kafka {
 impl Link for Kafka {
     type Receipt = (i32, i64);
 
-    async fn acknowledge(&self, place: (i32, i64), _verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, place: (i32, i64), _verdict: Acknowledgement) -> Result<(), Lost> {
         self.stored.send(place).await.map_err(lost)
     }
 

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | what a message must be | `request` |
 //! | the order of storing and acknowledging | `session` |
-//! | when it is connected again | `keeper` |
+//! | when it is connected again | `reconnect` |
 //! | the ways | `folder`, `kafka`, `mqtt`, `rabbitmq`, `redis` |
 //! | URLs, passwords, TLS | `server` |
 //!
@@ -22,7 +22,7 @@
 //! 1. A module with a `connect` that gives a [`Connection`](session::Connection): a channel of messages, a
 //!    [`Link`](session::Link) that acknowledges messages and sends answers, and the task that reads. It promises no more
 //!    than that; what is done in which order, again, or not at all is `session`'s.
-//! 2. A [`Kind`], its arm in `keeper`, and a cargo feature here and in `cli`. Settings of its own are fields of
+//! 2. A [`Kind`], its arm in `reconnect`, and a cargo feature here and in `cli`. Settings of its own are fields of
 //!    [`BrokerConfig`], and rows of `member/config/src/brokers.rs`.
 //! 3. A story in `tests/brokers` with the real server, which is killed half way, and another client library than ours.
 //! 4. A section in `docs/guides/other-brokers.md` with an example that can be copied.
@@ -34,26 +34,30 @@
     allow(dead_code, reason = "each broker uses a part of what they share")
 )]
 
+mod backoff;
 mod config;
 mod field;
 mod folder;
 mod hash;
 mod hex;
+mod host;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod keeper;
 #[cfg(feature = "mqtt")]
 mod mqtt;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+mod reconnect;
 #[cfg(feature = "redis")]
 mod redis;
 mod request;
 mod server;
 mod session;
 mod standing;
+mod validation;
 
 pub use config::{BrokerConfig, Finished, Kind, SaslMechanism};
-pub use keeper::{Brokers, MODEL_IDENTITY, Member, Models};
+pub use host::{MODEL_IDENTITY, Member, Models};
+pub use reconnect::Brokers;
 pub use request::AUTO_ROUTE;
 pub use standing::BrokerStatus;

@@ -26,7 +26,7 @@ use crate::{
     request::{Content, PART},
     server::{Server, password},
     session::{
-        Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
+        Acknowledgement, Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message,
     },
     standing::Standing,
 };
@@ -175,15 +175,15 @@ impl Link for Rabbit {
 
     const CAN_REQUEUE: bool = true;
 
-    async fn acknowledge(&self, acker: Acker, verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, acker: Acker, verdict: Acknowledgement) -> Result<(), Lost> {
         let done = match verdict {
-            Verdict::Requeue => acker.reject(BasicRejectOptions { requeue: true }).await,
-            Verdict::Taken => acker.ack(BasicAckOptions::default()).await,
+            Acknowledgement::Requeue => acker.reject(BasicRejectOptions { requeue: true }).await,
+            Acknowledgement::Accept => acker.ack(BasicAckOptions::default()).await,
             // Where the queue has a dead letter exchange, it is looked at there.
-            Verdict::Refused => acker.reject(BasicRejectOptions { requeue: false }).await,
+            Acknowledgement::Reject => acker.reject(BasicRejectOptions { requeue: false }).await,
         };
         done.map_err(lost)?;
-        if verdict == Verdict::Taken { self.requests.stored().await } else { Ok(()) }
+        if verdict == Acknowledgement::Accept { self.requests.stored().await } else { Ok(()) }
     }
 
     async fn set_paused(&self, is_paused: bool) -> Result<(), Lost> {

@@ -27,7 +27,7 @@ use crate::{
     request::{Content, PART},
     server::{Server, password},
     session::{
-        Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
+        Acknowledgement, Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message,
     },
 };
 use group::{DONE_MAX, Entry, Group, PATIENCE};
@@ -132,7 +132,7 @@ fn message(Entry { id, fields }: Entry, requests: &str) -> Message<String> {
 impl Link for Redis {
     type Receipt = String;
 
-    async fn acknowledge(&self, id: String, _verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, id: String, _verdict: Acknowledgement) -> Result<(), Lost> {
         self.stored.send(id).await.map_err(lost)
     }
 

@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
+use lineside_wire::{PART_BYTES_MAX, PART_HEADER};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
 
@@ -26,10 +27,6 @@ pub const AUTO_ROUTE: (&str, &str) = ("x-lineside-route", "auto");
 
 /// The name of a message's part number: as a property, a header, or a field.
 pub(crate) const PART: &str = "part";
-
-/// The header in which a job keeps it, and its limit.
-const PART_HEADER: &str = "x-lineside-part";
-const PART_BYTES_MAX: usize = 128;
 
 /// What a JPEG, PNG or TIFF file begins with.
 const PICTURES: [&[u8]; 4] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*"];

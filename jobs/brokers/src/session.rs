@@ -54,13 +54,13 @@ pub(crate) struct Message<R> {
     pub(crate) part: Option<String>,
 }
 
-/// What became of a message.
+/// What the broker is told of a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Acknowledgement {
     /// It is a job.
-    Taken,
+    Accept,
     /// It never will be.
-    Refused,
+    Reject,
     /// The store is full: its source keeps it, for another member or for later. Only where [`Link::CAN_REQUEUE`].
     Requeue,
 }
@@ -112,12 +112,12 @@ pub(crate) trait Link {
     const CAN_REQUEUE: bool = false;
 
     /// Acknowledges a message.
-    async fn acknowledge(&self, receipt: Self::Receipt, verdict: Verdict) -> Result<(), Lost>;
+    async fn acknowledge(&self, receipt: Self::Receipt, verdict: Acknowledgement) -> Result<(), Lost>;
 
     /// Sends an answer, and waits until the broker has confirmed it.
     async fn answer(&self, to: &str, answer: &Answer) -> Result<Delivery, Lost>;
 
-    /// Stops taking messages, before the first [`Verdict::Requeue`], and resumes when the store has room for that message.
+    /// Stops taking messages, before the first [`Acknowledgement::Requeue`], and resumes when the store has room for that message.
     /// A connection begins unpaused.
     async fn set_paused(&self, _is_paused: bool) -> Result<(), Lost> {
         Ok(())
@@ -133,8 +133,8 @@ pub(crate) struct Connection<L: Link> {
     pub(crate) reader: JoinSet<Lost>,
 }
 
-/// What stands behind all ways of a member.
-pub(crate) struct Desk<'a> {
+/// What the sessions of one source share.
+pub(crate) struct SessionState<'a> {
     pub(crate) config: &'a BrokerConfig,
     pub(crate) standing: &'a Arc<Standing>,
     pub(crate) store: &'a Arc<dyn JobStore>,
@@ -151,18 +151,18 @@ pub(crate) struct Desk<'a> {
 }
 
 /// Carries messages and answers until the connection is lost.
-pub(crate) async fn run<L: Link>(connection: Connection<L>, desk: &Desk<'_>) -> Lost {
+pub(crate) async fn run<L: Link>(connection: Connection<L>, state: &SessionState<'_>) -> Lost {
     let Connection { link, messages, mut reader } = connection;
     let (unstored, queued) = give::Unstored::new();
     let lost = tokio::select! {
-        Err(lost) = take::take(&link, messages, &unstored, desk) => lost,
-        Err(lost) = give::stored(&link, desk) => lost,
-        Err(lost) = give::unstored(&link, queued, desk) => lost,
+        Err(lost) = take::take(&link, messages, &unstored, state) => lost,
+        Err(lost) = give::stored(&link, state) => lost,
+        Err(lost) = give::unstored(&link, queued, state) => lost,
         Some(ended) = reader.join_next() => {
             ended.unwrap_or_else(|_| Lost("an internal error closed the connection; see the log".to_owned()))
         }
     };
-    desk.size_limit.connection_lost();
+    state.size_limit.connection_lost();
     lost
 }
 

@@ -95,9 +95,9 @@ mod tests {
     const NOW: UnixMs = 1;
 
     /// Each model with its room and its nodes.
-    struct Floor(&'static [(&'static str, usize, u64)]);
+    struct Fixture(&'static [(&'static str, usize, u64)]);
 
-    impl Work for Floor {
+    impl Work for Fixture {
         fn room(&self, model: &str) -> usize {
             self.0.iter().find(|row| row.0 == model).map_or(0, |row| row.1)
         }
@@ -111,20 +111,20 @@ mod tests {
         }
     }
 
-    fn next(turns: &mut Turns, floor: &Floor, priorities: &[u8], running: &[&str]) -> Option<String> {
+    fn next(turns: &mut Turns, fixture: &Fixture, priorities: &[u8], running: &[&str]) -> Option<String> {
         let waiting: Vec<_> =
-            floor.0.iter().zip(priorities).map(|(row, priority)| (row.0.to_owned(), *priority)).collect();
+            fixture.0.iter().zip(priorities).map(|(row, priority)| (row.0.to_owned(), *priority)).collect();
         let running = running.iter().map(|model| (*model, 1)).collect();
-        let model = turns.next(&waiting, &running, floor, NOW)?;
+        let model = turns.next(&waiting, &running, fixture, NOW)?;
         turns.started(model);
         Some(model.to_owned())
     }
 
     #[test]
     fn models_take_turns_within_the_highest_priority() {
-        let (mut turns, floor) = (Turns::default(), Floor(&[("a", 1, 1), ("b", 1, 1), ("c", 1, 1)]));
+        let (mut turns, fixture) = (Turns::default(), Fixture(&[("a", 1, 1), ("b", 1, 1), ("c", 1, 1)]));
         let mut starts = |priorities: &[u8]| -> String {
-            (0..4).filter_map(|_| next(&mut turns, &floor, priorities, &[])).collect()
+            (0..4).filter_map(|_| next(&mut turns, &fixture, priorities, &[])).collect()
         };
         assert_eq!(starts(&[0, 0, 0]), "abca");
         assert_eq!(starts(&[0, 2, 2]), "bcbc");
@@ -134,18 +134,18 @@ mod tests {
     #[test]
     fn a_model_without_room_holds_back_only_those_on_its_nodes() {
         let mut turns = Turns::default();
-        let shared = Floor(&[("a", 1, 0b11), ("b", 0, 0b01)]);
+        let shared = Fixture(&[("a", 1, 0b11), ("b", 0, 0b01)]);
         assert_eq!(next(&mut turns, &shared, &[0, 0], &["a"]), None);
-        let apart = Floor(&[("a", 1, 0b10), ("b", 0, 0b01)]);
+        let apart = Fixture(&[("a", 1, 0b10), ("b", 0, 0b01)]);
         assert_eq!(next(&mut turns, &apart, &[0, 0], &["a"]).as_deref(), Some("a"));
     }
 
     #[test]
     fn a_model_that_live_requests_keep_busy_holds_back_nobody() {
-        let (mut turns, floor) = (Turns::default(), Floor(&[("a", 1, 0b11), ("b", 0, 0b01)]));
+        let (mut turns, fixture) = (Turns::default(), Fixture(&[("a", 1, 0b11), ("b", 0, 0b01)]));
         for _ in 0..MISSES_MAX {
-            assert_eq!(next(&mut turns, &floor, &[0, 1], &[]).as_deref(), Some("a"));
+            assert_eq!(next(&mut turns, &fixture, &[0, 1], &[]).as_deref(), Some("a"));
         }
-        assert_eq!(next(&mut turns, &floor, &[0, 1], &["a"]).as_deref(), Some("a"));
+        assert_eq!(next(&mut turns, &fixture, &[0, 1], &["a"]).as_deref(), Some("a"));
     }
 }

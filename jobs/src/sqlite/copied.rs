@@ -1,4 +1,4 @@
-//! What the keeper of copies does with the jobs of a store.
+//! What the replicator of copies does with the jobs of a store.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use lineside_wire::NodeId;
 use super::{Copied, CopyState, Payload, SqliteStore, Table, worker::Keep};
 use crate::{
     Answer, Job, JobId, JobStore as _, NewJob, StoreError, UnixMs,
-    engine::{Copies, End},
+    replication::{Copies, End},
 };
 
 impl SqliteStore {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::load::Origin;
+use crate::origin::Origin;
 
 /// Settings that cannot be used. All mistakes at once, so that one look at the file is enough.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -135,4 +135,8 @@ impl Mistake {
             Self::Unreadable { .. } => false,
         }
     }
+}
+
+pub(crate) fn fail_on(mistakes: Vec<Mistake>) -> Result<(), InvalidConfig> {
+    if mistakes.is_empty() { Ok(()) } else { Err(InvalidConfig { mistakes }) }
 }

@@ -9,13 +9,12 @@ use std::{
 };
 
 use super::{
-    Config,
     error::Mistake,
     keys::{KEYS, Key},
-    load::{LoadedConfig, Origin},
     setting::Raw,
     tables::{Table, TableKey, path},
 };
+use crate::{loaded::LoadedConfig, origin::Origin, sections::Config};
 
 /// Below the data directory: where relative paths lead.
 const SECRETS_DIRECTORY: &str = "secrets";

@@ -8,12 +8,10 @@ use lineside_records::{BYTES_MIN, DAYS_MAX};
 use tracing_subscriber::EnvFilter;
 
 use super::{
-    Config, Size,
+    Size,
     setting::{InBytes, OrNone, Raw, Setting, read_list, read_member_address, read_or_auto},
 };
-
-/// Longest name of a member, in characters: it has to fit a gossip packet and a table.
-pub(super) const NAME_CHARS_MAX: usize = 48;
+use crate::sections::{Config, NAME_CHARS_MAX};
 
 /// Times that a call may take. Below, the network alone takes longer; above, a caller should ask for a job.
 pub(super) const DEADLINES: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
@@ -514,7 +512,7 @@ mod tests {
     #[test]
     fn every_default_is_allowed() {
         for key in KEYS {
-            let raw = super::super::load::raw(&(key.get)(&Config::default()));
+            let raw = crate::setting::raw(&(key.get)(&Config::default()));
             let mut config = Config::default();
             assert!((key.set)(&mut config, &raw), "{}", key.path());
             assert_eq!(config, Config::default(), "{}", key.path());

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fmt, io,
+    io,
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -12,21 +12,25 @@ use lineside_brokers::BrokerConfig;
 use lineside_disk::text;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
-use toml::{
-    Spanned,
-    de::{DeTable, DeValue},
-};
+use toml::de::{DeTable, DeValue};
 
 use super::{
-    Config, Control, GatewayConfig, Node, Tls,
+    GatewayConfig, Tls,
     error::{InvalidConfig, Mistake},
     files::{Locator, PushedFile},
     keys::{KEYS, Key},
     merge::is_merged,
     pushed::PushedSettings,
-    setting::{Raw, Setting as _},
+    setting::Raw,
     stations,
     tables::{self, Item, Reader, SECTIONS, Table},
+};
+use crate::{
+    error::fail_on,
+    loaded::LoadedConfig,
+    origin::Origin,
+    sections::{Config, Control, Node},
+    setting::raw_spanned,
 };
 
 /// Read when no file is named and it is there.
@@ -43,41 +47,6 @@ const VARIABLE_HEAD: &str = "LINESIDE_";
 
 /// Most edits between a wrong name and the one that is suggested, per three letters of the name.
 const EDITS_PER_THREE_LETTERS: usize = 1;
-
-/// Where a value came from.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Origin {
-    /// Nobody set it.
-    Default,
-    /// A line of a file.
-    File {
-        /// Which file.
-        file: PathBuf,
-        /// Which line; the first is 1.
-        line: usize,
-    },
-    /// An environment variable.
-    Environment {
-        /// Its name.
-        variable: String,
-    },
-    /// A flag of the command line.
-    Flag {
-        /// Its name, with dashes.
-        flag: &'static str,
-    },
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { file, line } => write!(f, "{}:{line}", file.display()),
-            Self::Environment { variable } => write!(f, "environment {variable}"),
-            Self::Flag { flag } => write!(f, "flag {flag}"),
-        }
-    }
-}
 
 /// A flag that sets a key.
 #[derive(Clone, Debug)]
@@ -146,60 +115,6 @@ impl ConfigSource {
 
     fn sources(&self) -> Sources {
         Sources::of_process(self.file.clone(), self.flags.clone())
-    }
-}
-
-/// Settings that passed every check, with their origins.
-#[derive(Clone, Debug, Default)]
-pub struct LoadedConfig {
-    /// The settings in force.
-    pub config: Config,
-    /// Where each key's value came from; a key that is missing has its default.
-    pub origins: BTreeMap<String, Origin>,
-    /// The files that pushed settings name, except those of upstreams and stations.
-    pub pushed_files: Vec<PushedFile>,
-}
-
-impl LoadedConfig {
-    /// Where a key's value came from.
-    pub fn origin(&self, key: &str) -> &Origin {
-        self.origins.get(key).unwrap_or(&Origin::Default)
-    }
-
-    /// Checks what loading cannot, because it depends on the machine and its roles.
-    ///
-    /// # Errors
-    /// Those of [`Self::check_paths`], and on a gateway those of [`Self::check_routes`].
-    pub fn check(&self, has_gateway: bool) -> Result<(), InvalidConfig> {
-        self.check_paths()?;
-        if has_gateway { self.check_routes() } else { Ok(()) }
-    }
-
-    /// Checks that what the settings name is on this machine.
-    ///
-    /// # Errors
-    /// A directory or file that was set is not there.
-    pub fn check_paths(&self) -> Result<(), InvalidConfig> {
-        let Config { node, gateway, certs, .. } = &self.config;
-        let models = node.models.as_ref().filter(|path| !path.is_dir());
-        let models = models.map(|path| ("node.models", format!("{} is not a directory", path.display())));
-        let files = [
-            ("node.onnxruntime", &node.onnxruntime),
-            ("gateway.tls_certificate", &gateway.tls_certificate),
-            ("gateway.tls_key", &gateway.tls_key),
-            ("certs.passphrase_file", &certs.passphrase_file.0),
-        ];
-        let files = files.into_iter().filter_map(|(key, path)| {
-            let path = path.as_ref().filter(|path| !path.is_file())?;
-            Some((key, format!("{} is not a file", path.display())))
-        });
-        let mistakes = models.into_iter().chain(files).map(|(key, why)| Mistake::Conflict {
-            place: self.origin(key).clone(),
-            key: key.to_owned(),
-            why,
-            remedy: "name one that exists, or remove the setting",
-        });
-        fail_on(mistakes.collect())
     }
 }
 
@@ -533,10 +448,6 @@ impl Loading {
     }
 }
 
-pub(super) fn fail_on(mistakes: Vec<Mistake>) -> Result<(), InvalidConfig> {
-    if mistakes.is_empty() { Ok(()) } else { Err(InvalidConfig { mistakes }) }
-}
-
 /// The key that was probably meant: the same name in another section, else the nearest.
 fn suggest(path: &str) -> Option<&'static Key> {
     let (section, name) = path.split_once('.').unwrap_or(("", path));
@@ -574,41 +485,4 @@ fn is_nearly_a_setting(variable: &str) -> bool {
 
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-pub(super) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
-    match value.get_ref() {
-        DeValue::String(text) => Raw::Text(text.to_string()),
-        DeValue::Boolean(flag) => Raw::Bool(*flag),
-        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
-            .map_or(Raw::Other("an integer beyond 64 bits"), Raw::Integer),
-        DeValue::Float(number) => number.as_str().parse().map_or(Raw::Other("a number"), Raw::Float),
-        DeValue::Datetime(_) => Raw::Other("a date"),
-        DeValue::Table(_) => Raw::Other("a table"),
-        DeValue::Array(entries) => {
-            let texts = entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned));
-            let numbers = entries.iter().map(|entry| match entry.get_ref() {
-                DeValue::Integer(_) | DeValue::Float(_) => f64::read(&raw_spanned(entry)),
-                _ => None,
-            });
-            let list = texts.collect::<Option<_>>().map(Raw::List);
-            list.or_else(|| numbers.collect::<Option<_>>().map(Raw::Numbers))
-                .unwrap_or(Raw::Other("a list of values other than strings"))
-        }
-    }
-}
-
-/// The raw form of a value that was written by [`super::setting::Setting::write`].
-#[cfg(test)]
-pub(super) fn raw(value: &toml::Value) -> Raw {
-    match value {
-        toml::Value::String(text) => Raw::Text(text.clone()),
-        toml::Value::Integer(number) => Raw::Integer(*number),
-        toml::Value::Float(number) => Raw::Float(*number),
-        toml::Value::Boolean(flag) => Raw::Bool(*flag),
-        toml::Value::Array(entries) => Raw::List(
-            entries.iter().map(|entry| entry.as_str().expect("lists are of text").to_owned()).collect(),
-        ),
-        _ => Raw::Other("never written"),
-    }
 }

@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, fmt};
 use lineside_brokers::BrokerConfig;
 
 use super::{
-    Config,
     keys::{KEYS, Key},
     tables::{SECTIONS, Table, path},
 };
+use crate::sections::Config;
 
 /// The settings that differ between two configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

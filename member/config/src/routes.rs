@@ -7,10 +7,10 @@ use lineside_wire::ModelName;
 
 use super::{
     error::{InvalidConfig, Mistake},
-    load::{LoadedConfig, fail_on},
     setting::OrNone,
     tables::{EDITS_MAX, Item, Problem, Reader, Table, TableKey, path, table_keys},
 };
+use crate::{error::fail_on, loaded::LoadedConfig};
 
 /// The key of a route's targets.
 pub(super) const TARGETS: &str = "targets";

@@ -13,15 +13,14 @@ use lineside_gateway::{
     KeysMode, ModelControl, Network, Tls,
     upstream::config::{Protocol, Reason, UnsureMode},
 };
-use lineside_jobs::EngineSecret;
+use lineside_jobs::ReplicationSecret;
 use lineside_records_quality::AcceptedNok;
 use lineside_station::{CameraMode, RegisterTable};
 use lineside_wire::ModelName;
+use toml::{Spanned, de::DeValue};
 
-use super::{
-    Control, DEFAULT_PORT, LogFormat, MaybeFile, Preset,
-    units::{Size, read_size, read_time, write_size, write_time},
-};
+use super::units::{Size, read_size, read_time, write_size, write_time};
+use crate::sections::{Control, DEFAULT_PORT, LogFormat, MaybeFile, Preset};
 
 /// What stands for "let Lineside choose".
 pub(crate) const AUTO: &str = "auto";
@@ -248,7 +247,7 @@ impl Setting for AcceptedNok {
     }
 }
 
-impl Setting for EngineSecret {
+impl Setting for ReplicationSecret {
     fn read(raw: &Raw) -> Option<Self> {
         raw.text().and_then(Self::new)
     }
@@ -440,8 +439,46 @@ words! {
     RegisterTable { "holding" = Holding, "input" = Input }
 }
 
+pub(crate) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
+    match value.get_ref() {
+        DeValue::String(text) => Raw::Text(text.to_string()),
+        DeValue::Boolean(flag) => Raw::Bool(*flag),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .map_or(Raw::Other("an integer beyond 64 bits"), Raw::Integer),
+        DeValue::Float(number) => number.as_str().parse().map_or(Raw::Other("a number"), Raw::Float),
+        DeValue::Datetime(_) => Raw::Other("a date"),
+        DeValue::Table(_) => Raw::Other("a table"),
+        DeValue::Array(entries) => {
+            let texts = entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned));
+            let numbers = entries.iter().map(|entry| match entry.get_ref() {
+                DeValue::Integer(_) | DeValue::Float(_) => f64::read(&raw_spanned(entry)),
+                _ => None,
+            });
+            let list = texts.collect::<Option<_>>().map(Raw::List);
+            list.or_else(|| numbers.collect::<Option<_>>().map(Raw::Numbers))
+                .unwrap_or(Raw::Other("a list of values other than strings"))
+        }
+    }
+}
+
+/// The raw form of a value that was written by [`super::setting::Setting::write`].
+#[cfg(test)]
+pub(crate) fn raw(value: &toml::Value) -> Raw {
+    match value {
+        toml::Value::String(text) => Raw::Text(text.clone()),
+        toml::Value::Integer(number) => Raw::Integer(*number),
+        toml::Value::Float(number) => Raw::Float(*number),
+        toml::Value::Boolean(flag) => Raw::Bool(*flag),
+        toml::Value::Array(entries) => Raw::List(
+            entries.iter().map(|entry| entry.as_str().expect("lists are of text").to_owned()).collect(),
+        ),
+        _ => Raw::Other("never written"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn text(text: &str) -> Raw {

@@ -8,11 +8,11 @@ use lineside_station::StationConfig;
 
 use super::{
     keys::KEYS,
-    load::{LoadedConfig, Origin},
     routes::TARGETS,
     stations::{TRIGGER, TriggerTable},
     tables::{Table, path},
 };
+use crate::{loaded::LoadedConfig, origin::Origin};
 
 /// The head of every file that is written.
 const HEAD: &str = "\

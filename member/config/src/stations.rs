@@ -9,27 +9,19 @@ use lineside_station::{
     ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig, TriggerConfig,
 };
 use lineside_station_camera::redact;
-use lineside_wire::ModelName;
+use lineside_wire::{ModelName, TriggerKind};
 use toml::de::DeValue;
 
 use super::{
     error::{InvalidConfig, Mistake},
     keys::is_name,
-    load::{LoadedConfig, Origin, fail_on},
     setting::{OrNone, Raw, Setting},
     tables::{Item, Problem, Reader, Table, TableKey, path, table_keys},
 };
+use crate::{error::fail_on, loaded::LoadedConfig, origin::Origin};
 
 /// The key of a station's trigger.
 pub(super) const TRIGGER: &str = "trigger";
-
-/// Each kind of trigger, with the keys that it requires and those that it also takes.
-const KINDS: [(&str, &[&str], &[&str]); 4] = [
-    ("call", &[], &[]),
-    ("timer", &["interval"], &[]),
-    ("modbus-server", &["listen", "allow"], &["base", "timeout"]),
-    ("modbus-client", &["address"], &["unit", "base", "read_from", "poll", "timeout"]),
-];
 
 impl Table for StationConfig {
     const SECTION: &'static str = "stations";
@@ -142,8 +134,7 @@ impl Table for TriggerTable {
     const ALLOWED: &'static str = "one table that begins with [stations.trigger]";
     const REQUIRED: &'static [&'static str] = &[];
     const KEYS: &'static [TableKey<Self>] = table_keys! {
-        kind: "\"call\", \"timer\", \"modbus-server\" or \"modbus-client\"",
-            if |kind| KINDS.iter().any(|(name, ..)| name == kind);
+        kind: (TriggerKind::NAMES), if |kind| TriggerKind::named(kind).is_some();
         "What starts an inspection. A station with a timer also takes calls, and one with Modbus does not."
         interval: "a time from 10ms to 24h" as Required;
         "Timer, required: time between two triggers."
@@ -199,15 +190,13 @@ impl TriggerTable {
     }
 
     fn takes(&self, key: &str) -> bool {
-        let is_listed = |(kind, required, optional): &(&str, &[&str], &[&str])| {
-            *kind == self.kind && (required.contains(&key) || optional.contains(&key))
-        };
-        key == "kind" || KINDS.iter().any(is_listed)
+        let is_listed = |kind: &TriggerKind| kind.required.contains(&key) || kind.optional.contains(&key);
+        key == "kind" || TriggerKind::named(&self.kind).is_some_and(is_listed)
     }
 
     /// Checks the keys that are `given` against the kind.
     fn mismatch(&self, given: &[&str]) -> Option<Problem> {
-        let (kind, required, _) = KINDS.iter().find(|(kind, ..)| *kind == self.kind)?;
+        let TriggerKind { name: kind, required, .. } = TriggerKind::named(&self.kind)?;
         if let Some(key) = given.iter().find(|key| !self.takes(key)) {
             return Some((
                 format!("{key} has no effect with kind = \"{kind}\""),

@@ -7,11 +7,8 @@ use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
 use toml::{Spanned, de::DeValue};
 
-use super::{
-    error::Mistake,
-    load::{Origin, raw_spanned},
-    setting::Raw,
-};
+use super::{error::Mistake, setting::Raw};
+use crate::{origin::Origin, setting::raw_spanned};
 
 /// The top-level arrays of tables, each with the key that identifies a table.
 pub(super) const SECTIONS: [(&str, &str); 4] = [
@@ -91,15 +88,17 @@ pub(super) struct TableKey<T> {
 macro_rules! table_keys {
     (@field $table:ident $name:ident) => { $table.$name };
     (@field $table:ident $name:ident $group:ident $field:ident) => { $table.$group.$field };
+    (@text ($constant:path)) => { $constant };
+    (@text $text:literal) => { $text };
     (@form $function:ident) => { $crate::setting::Setting::$function };
     (@form $function:ident $form:ident) => { $form::$function };
     ($(
-        $name:ident $(($group:ident.$field:ident))?: $allowed:literal $(as $form:ident)? $(, if $valid:expr)?;
+        $name:ident $(($group:ident.$field:ident))?: $allowed:tt $(as $form:ident)? $(, if $valid:expr)?;
         $about:literal
     )*) => {
         &[$($crate::tables::TableKey::<Self> {
             name: stringify!($name),
-            allowed: $allowed,
+            allowed: table_keys!(@text $allowed),
             about: $about,
             set: |table, raw| {
                 let field = &mut table_keys!(@field table $name $($group $field)?);

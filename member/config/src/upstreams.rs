@@ -8,10 +8,10 @@ use lineside_http::Url;
 use super::{
     error::Mistake,
     keys::{DEADLINES, is_name},
-    load::LoadedConfig,
     setting::{OrNone, SizeOrNone},
     tables::{Problem, Table, TableKey, path, table_keys},
 };
+use crate::loaded::LoadedConfig;
 
 /// URLs of one upstream: each request compares all of them.
 const URLS_MAX: usize = 16;

@@ -175,9 +175,9 @@ mod tests {
     use super::*;
     use crate::plan::tests::copy;
 
-    struct Floor(Vec<(NodeId, SharedModels)>);
+    struct Fixture(Vec<(NodeId, SharedModels)>);
 
-    impl Floor {
+    impl Fixture {
         fn of(count: usize) -> Self {
             let machine = |n| (node_id(&format!("machine-{n}")), SharedModels::default());
             Self((0..count).map(machine).collect())
@@ -193,22 +193,22 @@ mod tests {
 
     #[test]
     fn without_settings_all_machines_have_a_model_and_else_as_many_as_asked() {
-        let floor = Floor::of(9);
-        assert_eq!(floor.chosen(&copy("weld", 1, "a", "x", 1)).len(), 9);
+        let fixture = Fixture::of(9);
+        assert_eq!(fixture.chosen(&copy("weld", 1, "a", "x", 1)).len(), 9);
         let three = ModelCopy { copies: 3, ..copy("weld", 1, "a", "x", 1) };
-        let chosen = floor.chosen(&three);
+        let chosen = fixture.chosen(&three);
         assert_eq!(chosen.len(), 3);
-        assert_eq!(floor.chosen(&ModelCopy { version: lineside_wire::ModelVersion(2), ..three }), chosen);
+        assert_eq!(fixture.chosen(&ModelCopy { version: lineside_wire::ModelVersion(2), ..three }), chosen);
     }
 
     #[test]
     fn the_load_of_one_machine_brings_in_another() {
-        let mut floor = Floor::of(9);
+        let mut fixture = Fixture::of(9);
         let two = ModelCopy { copies: 2, ..copy("weld", 1, "a", "x", 1) };
-        let chosen = floor.chosen(&two);
-        floor.0[chosen[0]].1.copies.push(ModelCopy { copies: 3, ..two.clone() });
-        floor.0[chosen[1]].1.copies.push(two.clone());
-        let more = floor.chosen(&two);
+        let chosen = fixture.chosen(&two);
+        fixture.0[chosen[0]].1.copies.push(ModelCopy { copies: 3, ..two.clone() });
+        fixture.0[chosen[1]].1.copies.push(two.clone());
+        let more = fixture.chosen(&two);
         assert!(more.len() == 3 && chosen.iter().all(|at| more.contains(at)), "{more:?}");
     }
 
@@ -217,10 +217,10 @@ mod tests {
         let mut moved = 0;
         for model in 0..100 {
             let three = ModelCopy { copies: 3, ..copy(&format!("model-{model}"), 1, "a", "x", 1) };
-            let mut floor = Floor::of(9);
-            let before = floor.chosen(&three);
-            floor.0.pop();
-            let after = floor.chosen(&three);
+            let mut fixture = Fixture::of(9);
+            let before = fixture.chosen(&three);
+            fixture.0.pop();
+            let after = fixture.chosen(&three);
             assert_eq!(after.len(), 3);
             let stays = before.iter().filter(|at| after.contains(at)).count();
             assert_eq!(stays, before.iter().filter(|at| **at != 8).count());
@@ -231,20 +231,20 @@ mod tests {
 
     #[test]
     fn labels_memory_and_what_people_put_there_decide_first() {
-        let mut floor = Floor::of(6);
+        let mut fixture = Fixture::of(6);
         for at in [1, 4] {
-            floor.0[at].1.labels.insert("line".to_owned(), "4".to_owned());
+            fixture.0[at].1.labels.insert("line".to_owned(), "4".to_owned());
         }
         let on_line = ModelCopy { place: "line=4".to_owned(), ..copy("weld", 1, "a", "x", 1) };
-        assert_eq!(floor.chosen(&on_line), [1, 4]);
-        assert!(floor.chosen(&ModelCopy { place: "line=4, gpu=yes".to_owned(), ..on_line }).is_empty());
+        assert_eq!(fixture.chosen(&on_line), [1, 4]);
+        assert!(fixture.chosen(&ModelCopy { place: "line=4, gpu=yes".to_owned(), ..on_line }).is_empty());
 
         let large = ModelCopy { memory_bytes: 800, copies: 2, ..copy("large", 1, "a", "x", 1) };
-        floor.0.iter_mut().for_each(|(_, shared)| shared.memory_bytes = 500);
-        floor.0[3].1.memory_bytes = 1000;
-        floor.0[5].1.copies.push(ModelCopy { by_hand: true, ..large.clone() });
-        assert_eq!(floor.chosen(&large), [3, 5]);
-        floor.0[3].1.copies.push(ModelCopy { memory_bytes: 300, ..copy("other", 1, "a", "x", 1) });
-        assert_eq!(floor.chosen(&large), [5]);
+        fixture.0.iter_mut().for_each(|(_, shared)| shared.memory_bytes = 500);
+        fixture.0[3].1.memory_bytes = 1000;
+        fixture.0[5].1.copies.push(ModelCopy { by_hand: true, ..large.clone() });
+        assert_eq!(fixture.chosen(&large), [3, 5]);
+        fixture.0[3].1.copies.push(ModelCopy { memory_bytes: 300, ..copy("other", 1, "a", "x", 1) });
+        assert_eq!(fixture.chosen(&large), [5]);
     }
 }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     /// Machines among which a model's calls are divided evenly, each a little off.
-    struct Floor {
+    struct Fixture {
         scalers: Vec<Scaler>,
         settings: u16,
         serving: u16,
@@ -148,7 +148,7 @@ mod tests {
         changes: u32,
     }
 
-    impl Floor {
+    impl Fixture {
         fn of(machines: usize, settings: u16, seed: u64) -> Self {
             let rng = StdRng::seed_from_u64(seed);
             let scalers = vec![Scaler::default(); machines];
@@ -208,33 +208,33 @@ mod tests {
             let mut draw = StdRng::seed_from_u64(seed);
             let machines = draw.random_range(1..12);
             let settings = draw.random_range(1..=u16::try_from(machines).unwrap().min(4));
-            let mut floor = Floor::of(machines, settings, seed);
+            let mut fixture = Fixture::of(machines, settings, seed);
             for _ in 0..4 {
                 let work = draw.random_range(0.0..6.0);
-                floor.passes(3 * HOUR, work);
-                let serving = floor.serving;
-                let changes = floor.changes;
+                fixture.passes(3 * HOUR, work);
+                let serving = fixture.serving;
+                let changes = fixture.changes;
                 let each = work / f64::from(serving);
                 let all = usize::from(serving) == machines;
                 assert!(all || each < 0.85, "seed {seed}: {serving} machines for {work}");
                 let is_needed = serving == settings || work / f64::from(serving - 1) > 0.35;
                 assert!(is_needed, "seed {seed}: {serving} machines for {work}");
-                floor.passes(3 * HOUR, work);
+                fixture.passes(3 * HOUR, work);
                 // When the last one near a limit comes or goes is chance; none comes and goes.
-                let moved = u32::from(floor.serving.abs_diff(serving));
-                assert_eq!(floor.changes - changes, moved, "seed {seed}: it flaps");
+                let moved = u32::from(fixture.serving.abs_diff(serving));
+                assert_eq!(fixture.changes - changes, moved, "seed {seed}: it flaps");
             }
         }
     }
 
     #[test]
     fn a_short_rush_and_a_neighbour_change_nothing() {
-        let mut floor = Floor::of(5, 2, 1);
+        let mut fixture = Fixture::of(5, 2, 1);
         for _ in 0..100 {
-            floor.passes(Duration::from_secs(20), 2.0);
-            floor.passes(Duration::from_secs(20), 0.2);
+            fixture.passes(Duration::from_secs(20), 2.0);
+            fixture.passes(Duration::from_secs(20), 0.2);
         }
-        assert_eq!((floor.serving, floor.changes), (2, 0));
+        assert_eq!((fixture.serving, fixture.changes), (2, 0));
         assert!(busy(ModelLoad { machine: 0.95, own: 0.05, wait: Duration::ZERO }).is_none());
         assert!(busy(ModelLoad { own: 0.5, machine: 0.8, wait: Duration::ZERO }).unwrap().contains("80 %"));
     }

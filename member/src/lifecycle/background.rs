@@ -2,15 +2,7 @@
 
 use std::sync::Arc;
 
-use lineside_node::Node;
-use lineside_trust::{Agent, LocalAuthority, Refusals};
-use tokio::sync::{mpsc, watch};
-
-use super::{
-    cordon::OperatorOrders, data_dir::state_directory, free_memory, reload::Reloader,
-    running_member::RunningMember, watchdog::Watchdog,
-};
-use crate::{
+use lineside_member_control::{
     authority::{
         trust_agent::{MemberHost, MemberStore},
         trust_metrics::TrustMetrics,
@@ -20,18 +12,24 @@ use crate::{
         address_watch::{AddressWatch, OwnAddresses},
         announcements, clock_check,
         clock_skew::ClockSkews,
-        health::HealthMonitor,
         isolated_models,
-        problems::Problems,
     },
-    config::Config,
-    engine::Engine,
-    gateway::budgets,
-    gateway::cluster_limits::ClusterLimits,
+    cordon::OperatorOrders,
+    data_dir::state_directory,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
+    replication::ServerDriver,
+};
+use lineside_member_serving::{
+    gateway::{budgets, cluster_limits::ClusterLimits},
     records::{self, Recorder},
     stations::{Directory, Driver},
 };
+use lineside_node::Node;
+use lineside_trust::{Agent, LocalAuthority, Refusals};
+use tokio::sync::{mpsc, watch};
+
+use super::{free_memory, reload::Reloader, running_member::RunningMember, watchdog::Watchdog};
+use crate::{config::Config, health::HealthMonitor, problems::Problems};
 
 impl RunningMember {
     /// Keeps up to date what this member knows of the others, and what they know of it.
@@ -101,7 +99,7 @@ impl RunningMember {
 
     /// Keeps copies of the members' jobs where the settings say so, and has those of the gateway here copied.
     pub(super) fn copy_jobs(&mut self) {
-        let engine = Engine {
+        let engine = ServerDriver {
             local: Arc::clone(&self.local),
             cluster_state: Arc::clone(&self.cluster_state),
             mesh: self.mesh.clone(),
@@ -128,7 +126,7 @@ impl RunningMember {
             self.local.state().node,
             Arc::clone(&self.cluster_state),
             self.mesh.clone(),
-            self.settings.borrow().data_dir().join(super::data_dir::STATE_DIRECTORY),
+            self.settings.borrow().data_dir().join(lineside_member_control::data_dir::STATE_DIRECTORY),
         );
         self.background.spawn(Arc::clone(&directory).follow_gateways());
         services.set_records(&directory);

@@ -14,20 +14,18 @@ use lineside_certs::{
     TOKEN_LIFETIME, Token, TokenOrder, disk,
 };
 use lineside_client::{EnrolFailure, TokenFate, enrol};
+use lineside_member_control::{
+    authority::ca_key,
+    data_dir::{JOINED_FILE, state_directory},
+    error::{FailureKind, MemberError, OrFail as _},
+    pushed_settings::store::mark_joining,
+    roles::Roles,
+};
 use lineside_wire::{RenewParams, Role};
 use tokio::{net::lookup_host, time::timeout};
 
-use super::{data_dir::state_directory, pushed_settings::mark_joining};
-use crate::{
-    Roles, RunOptions,
-    authority::ca_key,
-    config::Config,
-    error::{FailureKind, MemberError, OrFail as _},
-};
-
-/// The file that names the authority whose token made this machine a member: after a rotation a flag that stayed in a
-/// service's unit is still known for this cluster's.
-const JOINED_FILE: &str = "joined";
+use super::options::RunOptions;
+use crate::config::Config;
 
 /// Longest wait for the name service, for seeds that are not needed.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
@@ -115,12 +113,6 @@ pub(crate) async fn bootstrap(
         None => Vec::new(),
     };
     Ok(Bootstrap { identity: Arc::new(identity), origin, clock, authority, problem, seeds })
-}
-
-/// Whether this member created its cluster. One that joined and got a copy of the CA later did not.
-pub(crate) fn is_founder(config: &Config) -> bool {
-    config.data_dir().join(AUTHORITY_DIRECTORY).exists()
-        && !state_directory(config).join(JOINED_FILE).exists()
 }
 
 fn wanted_role(roles: Roles) -> Role {
@@ -335,6 +327,8 @@ async fn seeds(token: &Token) -> Vec<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::wall_clock;
+
     use super::*;
 
     const NODE: Roles = Roles { node: true, gateway: false };
@@ -349,7 +343,7 @@ mod tests {
 
     fn token(authority: &Authority) -> Token {
         let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
-        let token = authority.create_token(&order, SystemTime::now()).expect("the disk works");
+        let token = authority.create_token(&order, wall_clock()).expect("the disk works");
         token.at(vec!["127.0.0.1:9".to_owned()])
     }
 
@@ -386,7 +380,7 @@ mod tests {
         let again = bootstrap(&config, NODE, &options).await.expect("the same cluster");
         assert_eq!((again.origin, again.seeds), (IdentityOrigin::Existing, vec![([127, 0, 0, 1], 9).into()]));
 
-        let other = Authority::create(&home.path().join("other"), "other", SystemTime::now());
+        let other = Authority::create(&home.path().join("other"), "other", wall_clock());
         let other = token(&other.expect("a fresh directory"));
         let options = RunOptions { join: Some(other.clone()), ..RunOptions::default() };
         let refused = bootstrap(&config, NODE, &options).await.err().expect("another cluster's");
@@ -403,7 +397,7 @@ mod tests {
     #[tokio::test]
     async fn a_machine_that_reaches_nobody_is_no_member_and_keeps_its_token() {
         let home = tempfile::tempdir().expect("a directory");
-        let authority = Authority::create(&home.path().join("ca"), "line", SystemTime::now());
+        let authority = Authority::create(&home.path().join("ca"), "line", wall_clock());
         let config = config(&home.path().join("data"));
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
         let silent = socket.local_addr().expect("bound").to_string();

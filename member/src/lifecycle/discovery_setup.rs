@@ -4,18 +4,19 @@ use std::{net::SocketAddr, sync::Arc};
 
 use lineside_certs::Identity;
 use lineside_discovery::{Discovery, DiscoveryConfig, MdnsConfig, Opened};
+use lineside_member_control::{
+    cluster::local_member::LocalMember,
+    data_dir::state_directory,
+    error::{FailureKind, MemberError, OrFail as _},
+};
+use lineside_member_serving::rpc::mesh_adapters::MeshCarrier;
 use lineside_mesh::Mesh;
 use lineside_trust::Refusals;
 use lineside_wire::MemberState;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use super::data_dir::state_directory;
-use crate::{
-    cluster::{local_member::LocalMember, mesh_adapters::MeshCarrier},
-    config::Config,
-    error::{FailureKind, MemberError, OrFail as _},
-};
+use crate::config::Config;
 
 /// Reads what is known from the last run, and counts this start.
 pub(super) fn open(

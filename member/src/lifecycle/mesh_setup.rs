@@ -3,15 +3,14 @@
 use std::{io::ErrorKind, sync::Arc};
 
 use lineside_certs::Credentials;
+use lineside_member_control::{
+    authority::ca_worker::CaHandle,
+    error::{FailureKind, MemberError},
+};
+use lineside_member_serving::rpc::{mesh_adapters::MemberPresence, service::MemberService};
 use lineside_mesh::{AddressBook, BindError, Mesh, MeshConfig, Timing};
 
-use crate::{
-    authority::ca_worker::CaHandle,
-    cluster::mesh_adapters::MemberPresence,
-    config::Config,
-    error::{FailureKind, MemberError},
-    rpc::service::MemberService,
-};
+use crate::config::Config;
 
 /// Opens the mesh on the members' port, where machines also ask to join if this member has the authority's key.
 pub(super) fn listen(

@@ -1,17 +1,16 @@
 //! Makes the node of this member from its settings: the models, how they are chosen, and how they are tried.
 
 use lineside_certs::Identity;
+use lineside_member_control::{
+    data_dir::state_directory,
+    error::{FailureKind, MemberError, OrFail as _},
+};
 use lineside_node::{
     ClusterModels, IsolationConfig, LoadCheck, ModelControl, Node, NodeConfig, SchemaValidator,
     runtime::RuntimeLibrary, validation::ValidationConfig,
 };
 
-use super::data_dir::state_directory;
-use crate::{
-    config,
-    config::{Config, Control},
-    error::{FailureKind, MemberError, OrFail as _},
-};
+use crate::config::{self, Config, Control};
 
 /// Starts the node with the ONNX Runtime that was found.
 ///

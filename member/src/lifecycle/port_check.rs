@@ -6,10 +6,12 @@ use std::{
 };
 
 use lineside_gateway::GatewayError;
+use lineside_member_control::{error::MemberError, roles::Roles};
+use lineside_member_serving::gateway::setup::not_serving;
 use lineside_mesh::BindError;
 
 use super::mesh_setup::not_listening;
-use crate::{Roles, config::Config, error::MemberError, gateway::setup::not_serving};
+use crate::config::Config;
 
 /// Opens each port and closes it again.
 ///

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use lineside_disk::FileWorker;
 use lineside_gateway::{LogControl, Services};
+use lineside_member_control::pushed_settings::{SettingsRpc, relay::Relay};
+use lineside_member_serving::gateway::{routing_policy::RoutingPolicy, settings};
 use tokio::sync::watch;
 
-use super::systemd_notify::SystemdNotifier;
-use crate::{
-    config::{ChangedKeys, Config, ConfigSource, LoadedConfig, changed_keys},
-    gateway::{routing_policy::RoutingPolicy, settings},
-};
+use super::{running_member::RunningMember, systemd_notify::SystemdNotifier};
+use crate::config::{ChangedKeys, Config, ConfigSource, LoadedConfig, changed_keys};
 
 /// What of a member follows its settings.
 pub(crate) struct Reloader {
@@ -87,6 +86,21 @@ impl Reloader {
         if !later.is_empty() {
             tracing::warn!(settings = later.join(", "), "these settings changed, too, and need a restart");
         }
+    }
+}
+
+impl RunningMember {
+    /// Keeps the pushed settings in step with the cluster, and ends their trial.
+    pub(super) fn follow_settings(&mut self, settings: SettingsRpc) {
+        self.background.spawn(settings.clone().watch_trial());
+        let relay = Relay {
+            settings,
+            local: Arc::clone(&self.local),
+            discovery: self.discovery.clone(),
+            cluster_state: Arc::clone(&self.cluster_state),
+            mesh: self.mesh.clone(),
+        };
+        self.background.spawn(Box::pin(relay.run()));
     }
 }
 

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use lineside_discovery::Discovery;
 use lineside_gateway::{GatewayError, Services};
+use lineside_member_control::{
+    cluster::{local_member::LocalMember, state::ClusterState},
+    data_dir::DataDirLock,
+};
+use lineside_member_serving::{records, rpc::service::MemberService};
 use lineside_mesh::Mesh;
 use lineside_node::Node;
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{data_dir::DataDirLock, stop::StopReason, systemd_notify::SystemdNotifier};
-use crate::{
-    cluster::{local_member::LocalMember, state::ClusterState},
-    config::Config,
-    records,
-    rpc::service::MemberService,
-};
+use super::{stop::StopReason, systemd_notify::SystemdNotifier};
+use crate::config::Config;
 
 /// Its parts, for as long as it runs.
 pub(crate) struct RunningMember {

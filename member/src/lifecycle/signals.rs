@@ -6,30 +6,16 @@ use std::{
     thread,
 };
 
+use lineside_member_control::{
+    cordon::DrainSignal,
+    error::{FailureKind, MemberError, OrFail as _},
+    reload_signal::ReloadSignal,
+};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
 };
 use tokio_util::sync::CancellationToken;
-
-use super::cordon::DrainSignal;
-use crate::error::{FailureKind, MemberError, OrFail as _};
-
-/// The order to read the settings again. Clones are the same one.
-#[derive(Clone, Debug)]
-pub struct ReloadSignal(watch::Sender<u64>);
-
-impl Default for ReloadSignal {
-    fn default() -> Self {
-        Self(watch::Sender::new(0))
-    }
-}
-
-impl ReloadSignal {
-    pub(crate) fn ring(&self) {
-        self.0.send_modify(|count| *count += 1);
-    }
-}
 
 /// Orders from a person, a supervisor or the process that started this one.
 pub(crate) struct Signals {
@@ -81,7 +67,7 @@ impl Signals {
 
     /// Rings when the settings are to be read again. Only while somebody waits for [`Signals::first`].
     pub(crate) fn reloads(&self) -> watch::Receiver<u64> {
-        self.reloads.0.subscribe()
+        self.reloads.subscribe()
     }
 
     /// Waits for the order to end; says whose it was.

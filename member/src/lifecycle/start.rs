@@ -4,6 +4,35 @@ use std::sync::Arc;
 
 use lineside_certs::{Credentials, Identity};
 use lineside_discovery::Opened;
+use lineside_member_control::{
+    authority::{
+        ca_worker::CaHandle,
+        https_certificate::manager::{self, HttpsCertificateManager},
+        trust_metrics::TrustMetrics,
+    },
+    cluster::{
+        address::{self, AddressFile},
+        address_watch::OwnAddresses,
+        clock_skew::ClockSkews,
+        local_member::{LocalMember, initial_state},
+        resources::ResourceMeter,
+        state::{ClusterContext, ClusterState},
+    },
+    cordon::OperatorRpc,
+    data_dir::{self, DataDirLock},
+    error::{FailureKind, MemberError, OrFail as _},
+    models::{self, Catalog, ModelRequest, PieceServer, SharingProblem, follow_trust, only_signed},
+    pushed_settings::SettingsRpc,
+    roles::Roles,
+};
+use lineside_member_serving::{
+    gateway::{
+        budgets, jobs,
+        routing_policy::RoutingPolicy,
+        setup::{BoundGateway, GatewayRpcParts, ShardParts, bind_gateway},
+    },
+    rpc::{mesh_adapters::MemberPresence, service::MemberService},
+};
 use lineside_mesh::{AddressBook, Mesh};
 use lineside_node::{
     LoadCheck, Node,
@@ -19,40 +48,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     bootstrap::{self, Bootstrap},
-    cordon::OperatorRpc,
-    data_dir::{self, DataDirLock},
-    discovery_setup, mesh_setup, node_setup, port_check,
-    pushed_settings::{Prefetched, SettingsRpc, prefetch},
+    discovery_setup, mesh_setup, node_setup,
+    options::RunOptions,
+    port_check,
     reload::Reloader,
     running_member::RunningMember,
+    settings_prefetch::{Prefetched, prefetch},
     started::Started,
 };
-use crate::{
-    Roles, RunOptions,
-    authority::{
-        ca_worker::CaHandle,
-        https_certificate::manager::{self, HttpsCertificateManager},
-        trust_metrics::TrustMetrics,
-    },
-    cluster::{
-        address::{self, AddressFile},
-        address_watch::OwnAddresses,
-        clock_skew::ClockSkews,
-        local_member::{LocalMember, initial_state},
-        mesh_adapters::MemberPresence,
-        resources::ResourceMeter,
-        state::{ClusterContext, ClusterState},
-    },
-    config::Config,
-    error::{FailureKind, MemberError, OrFail as _},
-    gateway::{
-        budgets, jobs,
-        routing_policy::RoutingPolicy,
-        setup::{BoundGateway, GatewayRpcParts, ShardParts, bind_gateway},
-    },
-    models::{self, Catalog, ModelRequest, PieceServer, SharingProblem, follow_trust, only_signed},
-    rpc::service::MemberService,
-};
+use crate::config::Config;
 
 /// Starts a member. Must run on the network's runtime. May wait for another member, to join. `reloads` rings when the
 /// settings are to be read again.
@@ -178,7 +182,7 @@ fn assemble(
         state: MemberState::clone(&running.local.state()),
         addresses,
         node: running.node.clone(),
-        login: running.services.as_ref().map(|services| services.shared.make_login()),
+        login: running.services.as_ref().map(|services| services.shared.auth.make_login()),
     };
     Ok((running, started))
 }

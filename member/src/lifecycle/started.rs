@@ -1,14 +1,12 @@
 //! A member that takes part: told in the log, and to whoever greets the person at the terminal.
 
 use lineside_certs::{Token, WholeApiKey};
+use lineside_member_control::cluster::address::AddressFile;
 use lineside_node::Node;
 use lineside_wire::{ClusterId, MemberState};
 
 use super::bootstrap::IdentityOrigin;
-use crate::{
-    cluster::address::AddressFile,
-    config::{Config, Tls},
-};
+use crate::config::{Config, Tls};
 
 /// A member that has just begun to take part.
 pub struct Started {

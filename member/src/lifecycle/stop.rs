@@ -2,10 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use lineside_member_control::{
+    cordon::DrainSignal,
+    error::{FailureKind, MemberError},
+};
 use tokio::time::{sleep, timeout};
 
-use super::{cordon::DrainSignal, running_member::RunningMember, signals::Signals};
-use crate::error::{FailureKind, MemberError};
+use super::{running_member::RunningMember, signals::Signals};
 
 /// Beyond the time for what runs: notice, goodbye by gossip and mDNS, the end of connections. Told to a supervisor, which
 /// would kill what takes longer.

@@ -7,10 +7,10 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_discovery::Discovery;
+use lineside_member_control::cluster::{local_member::LocalMember, state::ClusterState};
 use tokio::time::sleep;
 
 use super::{panic_hook, systemd_notify::SystemdNotifier};
-use crate::cluster::{local_member::LocalMember, state::ClusterState};
 
 /// How often it looks where nobody wants keep-alives.
 const LOOK_EVERY: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ pub struct Pipeline {
     /// Every step comes after those that it needs.
     pub(crate) order: Vec<usize>,
     pub(crate) models: Vec<StepModel>,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: VerdictRules,
     pub(crate) outputs: Vec<Output>,
 }
 
@@ -161,7 +161,7 @@ pub(crate) enum Count {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct VerdictRules {
     /// `None` where the file has no such section.
     pub(crate) line: Option<usize>,
     pub(crate) rules: Vec<Rule>,

@@ -15,11 +15,9 @@ use std::{
 };
 
 use crate::{
-    Files, MODEL_FILE, SETTINGS_FILES,
     foreign::{Foreign, is_gguf, is_model},
-    gguf,
     language_model::{defect_in, graph_in},
-    name_in,
+    layout::{CONFIG, MODEL_FILE, SETTINGS_FILES, file_in, name_in},
 };
 
 /// Where graphs lie within a folder, in the order of preference.
@@ -30,15 +28,6 @@ const ENTRIES_MAX: usize = 4096;
 
 /// Most graphs that a message names.
 const NAMED_MAX: usize = 8;
-
-const CONFIG: &str = "config.json";
-
-/// Lists the steps of a model of Sentence Transformers.
-pub(crate) const MODULES: &str = "modules.json";
-
-/// Files whose names are the same for all models, and which describe exactly one.
-pub(crate) const DESCRIPTIONS: [&str; 4] =
-    [CONFIG, "preprocessor_config.json", MODULES, "config_sentence_transformers.json"];
 
 /// A folder with one ONNX graph to serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +46,7 @@ impl Export {
     /// # Errors
     /// It has several graphs and none is `model.onnx`, or the model was never exported.
     pub(crate) fn find(folder: &Path, shown: &Path) -> Result<Option<Self>, String> {
-        if graph_in(folder).is_some() || gguf::file_in(folder).is_some() || defect_in(folder).is_some() {
+        if graph_in(folder).is_some() || file_in(folder).is_some() || defect_in(folder).is_some() {
             return Ok(None);
         }
         let has_config = folder.join(CONFIG).is_file();
@@ -143,33 +132,8 @@ impl Export {
         }
     }
 
-    fn graph_directory(&self) -> &Path {
+    pub(crate) fn graph_directory(&self) -> &Path {
         self.graph.parent().unwrap_or(Path::new(""))
-    }
-}
-
-impl Files {
-    /// Checks that the files with the graph's weights belong to the version, so that they are signed and travel with it.
-    ///
-    /// # Errors
-    /// One is taken for the file of another graph or framework.
-    pub fn check_weights(&self, weights: &[PathBuf]) -> Result<(), String> {
-        let folder = folder_of_graph(&self.repository, &self.model);
-        let place = folder.strip_prefix(&self.repository).ok();
-        let place = place.filter(|_| !weights.is_empty() && folder != self.repository);
-        let Some(Ok(Some(export))) = place.map(|place| Export::of_version(&self.repository, place)) else {
-            return Ok(());
-        };
-        let is_included = |file: &&PathBuf| {
-            export.graph_directory().join(file).ancestors().all(|path| export.includes(path))
-        };
-        weights.iter().find(|file| !is_included(file)).map_or(Ok(()), |file| {
-            Err(format!(
-                "its weights are in {}, which is taken for a file of another model and is not copied to other nodes: \
-                 put the graph as {MODEL_FILE} into a numbered directory, with its weights and other files beside it",
-                file.display()
-            ))
-        })
     }
 }
 
@@ -179,13 +143,6 @@ pub fn folder_of_graph<'a>(root: &Path, graph: &'a Path) -> &'a Path {
     let above = GRAPH_DIRECTORIES.iter().rev().filter(|within| directory.ends_with(within));
     let mut above = above.filter_map(|within| directory.ancestors().nth(Path::new(within).iter().count()));
     above.find(|folder| folder.starts_with(root) && *folder != root).unwrap_or(directory)
-}
-
-/// Whether a directory is a step of Sentence Transformers, like `1_Pooling`, and so no version.
-pub(crate) fn is_module(name: &str) -> bool {
-    name.split_once('_').is_some_and(|(index, class)| {
-        index.parse::<u8>().is_ok() && class.starts_with(|first: char| first.is_ascii_uppercase())
-    })
 }
 
 /// Weights as transformers saves them, whole or in shards.

@@ -12,11 +12,12 @@ use lineside_wire::{ModelName, ModelVersion};
 use toml::de::DeTable;
 
 use crate::{
-    Files, SETTINGS_FILES, Stamps, WASM_FILE,
+    Stamps,
     export::{Export, names},
     foreign::{ends_with, is_model, is_wasm},
     language_model::graph_in,
-    settings::{SettingError, Source, TaskSchema, settings_text},
+    layout::{SETTINGS_FILES, WASM_FILE},
+    settings::{Source, TaskSchema, settings_text},
 };
 
 /// The directory of known answers, beside a pipeline's file.
@@ -72,52 +73,6 @@ impl PipelineNeeds {
             return Err(format!("{} has no [[steps]], so it is no pipeline", file.display()));
         }
         Ok(Self { models: settings.step_models(), copies: settings.copies, place: settings.place })
-    }
-}
-
-impl Files {
-    pub fn format(&self) -> ModelFormat {
-        ModelFormat::of(&self.model)
-    }
-
-    /// Checks that the version is one kind of model, and that its settings are for that kind.
-    pub(crate) fn check_format(&self, schema: TaskSchema) -> Result<(), String> {
-        let format = self.format();
-        let model = self.model.strip_prefix(&self.repository).unwrap_or(&self.model);
-        let directory = model.parent().filter(|directory| *directory != Path::new(""));
-        let module = directory.map(|directory| directory.join(WASM_FILE));
-        let model = model.display();
-        if let Some(module) = module.filter(|module| self.repository.join(module).exists())
-            && format == ModelFormat::Onnx
-        {
-            return Err(format!(
-                "there are both {model} and {}, and a version is one model: give each a name of its own, and join \
-                 them in a pipeline",
-                module.display()
-            ));
-        }
-        // The load says what is wrong with settings that cannot be read.
-        let Ok((source, settings)) = Source::read(&self.repository, &self.settings, schema) else {
-            return Ok(());
-        };
-        let wrong = |key, reason: String| Err(source.tell(&SettingError::new(key, reason)));
-        match format {
-            ModelFormat::Onnx | ModelFormat::Wasm if settings.steps.is_some() => wrong(
-                "steps",
-                format!(
-                    "a pipeline has no model file of its own, and there is {model}: give that a name of its own, and \
-                     use it in a step"
-                ),
-            ),
-            ModelFormat::Onnx if settings.wasm.is_some() => {
-                wrong("wasm", format!("this section is for a {WASM_FILE}, and the model is {model}"))
-            }
-            ModelFormat::Wasm if settings.wasm.is_none() => Err(format!(
-                "{model} needs a section [wasm] with its inputs and outputs in {}: see docs/guides/webassembly.md",
-                self.settings.display()
-            )),
-            ModelFormat::Onnx | ModelFormat::Wasm | ModelFormat::Pipeline => Ok(()),
-        }
     }
 }
 

@@ -25,35 +25,17 @@ mod tests;
 mod tokenizer;
 mod weights;
 
-use std::{
-    fmt, fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fmt, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
 pub use cache::{ConvertedModel, convert, discard_unused, forget};
-
-use crate::foreign::{is_gguf, is_model, is_projector};
 
 use architecture::{Architecture, quantization};
 use header::Header;
 
 /// The file with the constants of the graph, beside it.
 const WEIGHTS: &str = "model.onnx.data";
-
-/// The GGUF file in a folder that holds one, and no other model.
-pub(crate) fn file_in(folder: &Path) -> Option<PathBuf> {
-    let names = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.file_name());
-    let mut models = names.filter(|name| {
-        let name = name.to_string_lossy();
-        is_model(&name) && !name.starts_with('.') && !is_projector(&name)
-    });
-    match (models.next(), models.next()) {
-        (Some(only), None) if is_gguf(&only) => Some(only.into()),
-        _ => None,
-    }
-}
 
 /// Why a GGUF file is not served; the words are for the person who put it there.
 #[derive(Debug, thiserror::Error)]

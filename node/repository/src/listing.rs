@@ -1,5 +1,10 @@
 //! Lists the directories of the repository: names, and no file.
 
+pub(crate) mod contents;
+pub(crate) mod files;
+pub(crate) mod model_file;
+pub(crate) mod rejected_entry;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
@@ -10,15 +15,16 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
-use crate::{Layout, MODEL_FILE, MODELS_MAX, ModelListing, OUTSIDE, Place, RefusedEntry, Scan, layout};
 use crate::{
-    export::{Export, is_module},
+    export::Export,
     foreign::{Foreign, is_gguf, is_model, is_wasm},
     format::{GOLDEN, has_model_file, is_pipeline, module_in},
-    gguf,
     language_model::{defect_in, graph_in},
+    layout::{Layout, MODEL_FILE, MODELS_MAX, OUTSIDE, file_in, is_module, layout},
     settings::{TaskSchema, settings_place},
 };
+use contents::{ModelListing, Place, Scan};
+use rejected_entry::RejectedEntry;
 
 /// Most versions of one model that are listed, the highest: a directory given by mistake must not fill the memory.
 const KEPT_MAX: usize = 100_000;
@@ -58,7 +64,7 @@ pub fn read(repository: &Path, known: &BTreeSet<ModelName>, schema: TaskSchema) 
             "the repository holds {more} more models than the {MODELS_MAX} that a node lists: they are not served; move some \
              to another repository"
         );
-        scan.refused.push(RefusedEntry { path: PathBuf::from("."), reason });
+        scan.refused.push(RejectedEntry { path: PathBuf::from("."), reason });
     }
     scan.add_companions()?;
     for name in scan.names() {
@@ -226,7 +232,7 @@ impl Scan {
             (Ok(name), Ok(listed)) => (name, listed),
             // The file of a language model may lie there alone.
             (Ok(name), Err(reason)) => {
-                let place = gguf::file_in(&self.root.join(path)).map(|_| path.to_owned());
+                let place = file_in(&self.root.join(path)).map(|_| path.to_owned());
                 let settings = settings_place(&self.root, &name);
                 let place = place.ok_or_else(|| self.with_settings_error(path, &settings, reason));
                 return self.add(&name, ModelVersion::ONLY, place);
@@ -266,7 +272,7 @@ impl Scan {
 
     fn refuse(&mut self, path: PathBuf, reason: String) {
         if self.refused.len() < REFUSED_MAX {
-            self.refused.push(RefusedEntry { path, reason });
+            self.refused.push(RejectedEntry { path, reason });
         }
     }
 }
@@ -372,7 +378,7 @@ fn version_of(name: &str) -> Result<ModelVersion, String> {
 
 fn name_of(path: &Path) -> Result<ModelName, String> {
     let name = path.to_string_lossy();
-    name.parse().map_err(|error| match RefusedEntry::name_for(&name) {
+    name.parse().map_err(|error| match RejectedEntry::name_for(&name) {
         Some(legal) => format!("{error}; rename it, to {legal} perhaps"),
         None => format!("{error}; rename it"),
     })

@@ -16,7 +16,7 @@ use std::{
 use crossbeam_channel::{Receiver, Sender, bounded};
 use lineside_wire::ModelName;
 
-use crate::{Scan, VersionFiles, VersionId};
+use crate::{VersionFiles, layout::VersionId, listing::contents::Scan};
 
 /// The clock by which the system dates changes moves on at least this often.
 const CLOCK_TICK: Duration = Duration::from_millis(20);

@@ -10,13 +10,16 @@ use std::{
 use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{
-    GGUF_FILE, MODEL_FILE, ModelFormat, PipelineNeeds, SETTINGS_FILES, VersionId, WASM_FILE, listing::read,
+    ModelFormat, PipelineNeeds,
+    layout::{GGUF_FILE, MODEL_FILE, SETTINGS_FILES, VersionId, WASM_FILE},
+    listing::read,
 };
 use crate::{
-    export::{DESCRIPTIONS, Export, folder_of_graph, is_module},
+    export::{Export, folder_of_graph},
     foreign::{Foreign, is_gguf, is_model, is_projector, is_wasm},
     format::{SHARED_PIPELINE, SIGNATURES, has_model_file, pipeline_stamps, shared_files},
     language_model::{TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, defect_in, graph_in},
+    layout::{DESCRIPTIONS, is_module},
     scan::{head, scan, scan_gguf},
     settings::{ModelLimits, TaskSchema},
 };

@@ -13,8 +13,13 @@ use std::{
 use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{
-    GGUF_FILE, Layout, LocalVersion, MODEL_FILE, ModelFormat, ModelListing, RefusedEntry, SETTINGS_FILES,
-    Scan, Stamps, VersionId, WASM_FILE, layout, listing::read,
+    LocalVersion, ModelFormat, Stamps,
+    layout::{GGUF_FILE, Layout, MODEL_FILE, SETTINGS_FILES, VersionId, WASM_FILE, layout},
+    listing::{
+        contents::{ModelListing, Scan},
+        read,
+        rejected_entry::RejectedEntry,
+    },
 };
 use crate::{
     export::Export,
@@ -122,7 +127,7 @@ impl Scan {
             let Some(found) = self.models.get_mut(name) else { continue };
             let Some(place) = found.versions.remove(version) else { continue };
             let path = place.unwrap_or_else(|_| Path::new(name.as_str()).join(version.to_string()));
-            self.refused.extend(reason.clone().map(|reason| RefusedEntry { path, reason }));
+            self.refused.extend(reason.clone().map(|reason| RejectedEntry { path, reason }));
             if found.versions.is_empty() {
                 self.models.remove(name);
             }

@@ -31,10 +31,11 @@ use self::{
     reader::{Reader, Stop},
 };
 use crate::{
-    MODEL_BYTES_MAX, ModelFormat,
+    ModelFormat,
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
+    layout::MODEL_BYTES_MAX,
     settings::ModelLimits,
 };
 

@@ -130,3 +130,10 @@ impl SettingError {
         Self { key, reason: reason.into() }
     }
 }
+
+/// The files that settings name, or that are looked for without being named.
+pub(crate) fn files_of(settings: &Settings) -> Vec<String> {
+    let outputs = settings.declared.iter().flat_map(|declared| &declared.outputs);
+    let declared = outputs.filter_map(|output| output.labels_file.clone());
+    settings.task_files.iter().cloned().chain(declared).collect()
+}

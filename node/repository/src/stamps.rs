@@ -11,7 +11,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use crate::{digest::Sha256, export::is_module};
+use crate::{digest::Sha256, layout::is_module};
 
 /// Most files of a version that are looked at, and how deep below its directory. Models with external data have some
 /// hundred files.
@@ -174,11 +174,11 @@ fn inode(_metadata: &Metadata) -> u64 {
 mod tests {
     use std::collections::BTreeSet;
 
-    use lineside_wire::ModelVersion;
+    use lineside_wire::{ModelVersion, wall_clock};
 
     use super::*;
     use crate::settings::{TaskSchema, TaskSection};
-    use crate::{VersionId, read};
+    use crate::{layout::VersionId, read};
 
     /// A task that reads `labels.txt`.
     const TASKS: TaskSchema =
@@ -206,7 +206,7 @@ mod tests {
         let home = Home(tempfile::tempdir().unwrap());
         home.put("weld/1/model.onnx", "x");
         let stamps = home.of("weld", 1);
-        let now = SystemTime::now();
+        let now = wall_clock();
         let second = Duration::from_secs(1);
         assert!(stamps.were_written_within(600 * second, now));
         assert!(!stamps.were_written_within(second, now + 600 * second));

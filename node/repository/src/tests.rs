@@ -1,4 +1,12 @@
-use crate::*;
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lineside_wire::{ModelName, ModelVersion};
+
+use crate::{settings::Source, *};
 
 /// A repository in a directory of its own.
 struct Home(tempfile::TempDir);
@@ -48,6 +56,8 @@ fn a_file_of_llama_cpp_is_a_model_wherever_it_lies_alone() {
     let files = [
         "talk.gguf",
         "chat/Chat-Q8_0.gguf",
+        // A projector for images is no second model.
+        "chat/mmproj-F16.gguf",
         "tell/2/any.gguf",
         "weld.onnx",
         "weld.gguf",

@@ -7,12 +7,8 @@ use std::{
     path::{Component, Path},
 };
 
-use crate::{Files, ModelFormat, SETTINGS_FILES};
-use crate::{
-    export::{DESCRIPTIONS, folder_of_graph},
-    foreign::is_gguf,
-    language_model::defect_in,
-};
+use crate::{ModelFormat, layout::SETTINGS_FILES, listing::files::Files};
+use crate::{export::folder_of_graph, foreign::is_gguf, language_model::defect_in, layout::DESCRIPTIONS};
 
 /// Most files of one directory that are named: warnings travel with the model's state.
 const NAMED_MAX: usize = 4;

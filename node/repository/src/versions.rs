@@ -8,7 +8,12 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
-use crate::{Layout, ModelFormat, PipelineNeeds, Scan, Stamps, VersionId, layout, read};
+use crate::{
+    ModelFormat, PipelineNeeds, Stamps,
+    layout::{Layout, VersionId, layout},
+    listing::contents::Scan,
+    read,
+};
 use crate::{digest::Sha256, format::pipeline_file, settings::TaskSchema};
 
 /// Longest settings file whose text is compared, in bytes.

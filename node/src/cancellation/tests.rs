@@ -117,16 +117,16 @@ fn a_stop_never_hits_the_next_run() {
 }
 
 /// A watch, and a version of one session that it watches.
-struct Floor {
+struct Fixture {
     watch: Arc<Canceller>,
     scheduler: Arc<Scheduler>,
     slot: Arc<Slot>,
     brake: Arc<Brake>,
 }
 
-impl Floor {
-    fn new() -> (Self, crate::model::ThreadsEnded) {
-        let (alive, ended) = crate::model::ThreadsEnded::pair();
+impl Fixture {
+    fn new() -> (Self, crate::thread_guard::ThreadsEnded) {
+        let (alive, ended) = crate::thread_guard::ThreadsEnded::pair();
         let watch = Canceller::start(alive).unwrap();
         let (_, scheduler) = Scheduler::new(crate::batcher::Rules::default(), 1);
         let scheduler = Arc::new(scheduler);
@@ -156,25 +156,25 @@ impl Floor {
 
 #[test]
 fn no_deadline_is_slept_through_however_runs_and_looks_meet() {
-    let (floor, ended) = Floor::new();
+    let (fixture, ended) = Fixture::new();
     for round in 0..2_000 {
         // Now and then while the thread looks, now and then while it sleeps for something much later.
         let far = Instant::now() + Duration::from_secs(3600);
-        floor.watch.by(far);
+        fixture.watch.by(far);
         (0..round % 64).for_each(|_| std::hint::spin_loop());
         let deadline = Instant::now() + Duration::from_micros(round % 7 * 50);
-        floor.slot.begin(running(deadline));
-        floor.watch.by(deadline);
-        floor.until_stopped();
+        fixture.slot.begin(running(deadline));
+        fixture.watch.by(deadline);
+        fixture.until_stopped();
     }
-    drop(floor);
+    drop(fixture);
     assert!(ended.within(PATIENCE), "the thread ends with those who can tell it");
 }
 
 #[test]
 fn a_version_that_is_gone_is_forgotten() {
-    let (floor, _ended) = Floor::new();
-    let Floor { watch, scheduler, slot, .. } = floor;
+    let (fixture, _ended) = Fixture::new();
+    let Fixture { watch, scheduler, slot, .. } = fixture;
     drop((scheduler, slot));
     watch.look();
     let late = Instant::now() + PATIENCE;

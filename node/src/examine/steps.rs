@@ -15,11 +15,12 @@ use lineside_wire::{ModelName, ModelVersion, NodeId};
 use crate::{
     cancellation::Canceller,
     elastic::Cores,
-    model::{Model, ThreadGuard, ThreadsEnded, WorkerContext},
+    model::{Model, WorkerContext},
     opening::{ModelOpener, parse_pipeline},
     pipeline::{NESTED, StepQueue, StepSource, StepVersions, step_error},
     queue::Queue,
     service::NodeThreads,
+    thread_guard::{ThreadGuard, ThreadsEnded},
 };
 
 /// Opens the models that a pipeline asks for, with one worker each.

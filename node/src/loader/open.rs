@@ -10,9 +10,9 @@ use lineside_node_runtime::backend::{OpenError, Options};
 
 use super::{Loader, Parts};
 use crate::{
-    model::{Model, OnSessionLost, WorkerContext},
-    opening::ReadyVersion,
+    model::{Model, ReadyVersion, WorkerContext},
     reload::ModelControl,
+    worker::OnSessionLost,
 };
 
 impl Loader {

@@ -8,7 +8,7 @@ use lineside_wire::{ModelName, ModelVersion, RolloutState};
 use super::{Loader, Parts, is_by_order};
 use crate::{
     model::Model,
-    rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, VerdictWords},
+    rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, verdicts::VerdictWords},
 };
 
 impl Loader {

@@ -9,8 +9,7 @@ use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelVersion, Task};
 
 use super::Loader;
 use crate::{
-    model::Model,
-    opening::ReadyVersion,
+    model::{Model, ReadyVersion},
     pipeline::{BoundPipeline, StepQueue, StepSource, StepVersions},
 };
 

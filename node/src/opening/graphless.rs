@@ -15,12 +15,13 @@ use lineside_node_runtime::{
 use lineside_node_tasks::{Tasks, golden};
 use lineside_wire::EngineInfo;
 
-use super::{ModelOpener, ReadyVersion, ScannedVersion, info, rules};
+use super::{ModelOpener, ScannedVersion, info, rules};
 use crate::{
     cache::ResponseCache,
     elastic::Elasticity,
-    model::ReopenSession,
+    model::ReadyVersion,
     pipeline::{Binding, Definition, PipelineSession, StepSource},
+    worker::ReopenSession,
 };
 
 /// Most default workers of a pipeline for images. Each holds a decoded image: 15 MB for 5 megapixels, 200 MB at most.

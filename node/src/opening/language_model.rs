@@ -17,10 +17,7 @@ use lineside_node_runtime::{
 use lineside_node_tasks::Tasks;
 use lineside_wire::{Datatype, EngineInfo, TEXT_REVISION, TensorSpec, TextModel};
 
-use crate::{
-    opening::{ModelOpener, ReadyVersion},
-    {batcher::Rules, elastic::Elasticity},
-};
+use crate::{batcher::Rules, elastic::Elasticity, model::ReadyVersion, opening::ModelOpener};
 
 /// What it takes and gives as Triton's clients name it. Gateways make texts of it: no node takes these as tensors.
 fn signature() -> Signature {

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use lineside_node_repository::{
     Files, Signature,
     scan::ScannedModel,
-    settings::{Folder, Settings, Source},
+    settings::{Settings, Source},
 };
 use lineside_node_runtime::backend::{Session, guarded};
 use lineside_node_tasks::{TaskModel, Tasks};
@@ -31,7 +31,9 @@ impl ScannedVersion<'_> {
         signature: &Signature,
         session: Option<&mut dyn Session>,
     ) -> Result<(Tasks, Vec<String>), String> {
-        let folder = Folder::of(self.files, self.settings)
+        let folder = self
+            .files
+            .folder(self.settings)
             .map_err(|error| format!("the repository cannot be read: {error}"))?;
         let append_command = |toml: &str| self.append_command(toml);
         let model =

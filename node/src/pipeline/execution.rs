@@ -10,9 +10,10 @@ use lineside_wire::{Executed, Fault, FaultCode, InferParams, Parameter, Tensor};
 use tokio::time::Instant;
 
 use super::{
-    Binding, StepOutput, StepQueue, StepReply, StepTerms, bare_params, binding::BoundStep, parts::Parts,
+    Binding, StepOutput, StepQueue, StepTerms, bare_params, binding::BoundStep, parts::Parts,
+    step_queue::StepReply,
 };
-use crate::{cancellation::is_abandoned, elastic::SavedTime, model::Model, rollout::Side};
+use crate::{cancellation::is_abandoned, model::Model, reply::SavedTime, rollout::Side};
 
 /// A request that fits its pipeline.
 pub(crate) struct PipelineInput<'a> {

@@ -10,12 +10,10 @@ use tokio::time::Instant;
 use crate::{
     batcher::{RequestTraits, WaitingRequest},
     cancellation::Canceller,
-    elastic::SavedTime,
-    in_process::Reply,
     model::Model,
     queue::{Caller, PlaceRequest, Queue},
-    service::{rows, shape},
-    worker::QueuedRequest,
+    reply::{Reply, ReplySink, SavedTime},
+    request::{QueuedRequest, rows, shape},
 };
 
 /// The node's queue, as steps enter it.
@@ -46,7 +44,7 @@ type OnEnd = Box<dyn FnOnce(Result<StepOutput, Fault>) + Send>;
 /// Where the result of a step goes. Dropped without one, it reports a fault.
 pub(crate) struct StepReply {
     on_end: Option<OnEnd>,
-    pub(crate) cancelled: Cancelled,
+    cancelled: Cancelled,
     pub(crate) saved: SavedTime,
 }
 
@@ -66,7 +64,7 @@ impl StepQueue {
             deadline: deadline.into_std(),
             sequence: None,
         };
-        let reply = Reply::Step(Box::new(reply));
+        let reply = Reply::Internal(Box::new(reply));
         let job = QueuedRequest {
             request,
             step: None,
@@ -95,19 +93,29 @@ impl StepReply {
         Self { on_end: Some(Box::new(on_end)), cancelled, saved: SavedTime::default() }
     }
 
-    pub(crate) fn answer(mut self, result: InferResult, report: &RunReport, payload: PayloadBuilder) {
-        let (ran, saved) = (Duration::from_micros(report.run_us), self.saved);
-        self.end(split_pieces(result.outputs, payload).map(|tensors| StepOutput { tensors, ran, saved }));
-    }
-
-    pub(crate) fn fail(mut self, fault: &Fault) {
-        self.end(Err(fault.clone()));
-    }
-
     fn end(&mut self, outcome: Result<StepOutput, Fault>) {
         if let Some(on_end) = self.on_end.take() {
             on_end(outcome);
         }
+    }
+}
+
+impl ReplySink for StepReply {
+    fn cancelled(&self) -> Cancelled {
+        self.cancelled.clone()
+    }
+
+    fn set_saved(&mut self, saved: SavedTime) {
+        self.saved = saved;
+    }
+
+    fn answer(mut self: Box<Self>, result: InferResult, report: RunReport, payload: PayloadBuilder) {
+        let (ran, saved) = (Duration::from_micros(report.run_us), self.saved);
+        self.end(split_pieces(result.outputs, payload).map(|tensors| StepOutput { tensors, ran, saved }));
+    }
+
+    fn fail(mut self: Box<Self>, fault: &Fault, _report: Option<&RunReport>) {
+        self.end(Err(fault.clone()));
     }
 }
 

@@ -239,7 +239,7 @@ mod tests {
     const ALL: Versions = Versions::Word(VersionsWord::All);
 
     /// A model's versions and a loader that does as the plan says. Files are numbers; odd ones do not load.
-    struct Floor {
+    struct Fixture {
         there: BTreeMap<ModelVersion, u8>,
         known: BTreeMap<ModelVersion, KnownVersion<u8>>,
         policy: Option<Versions>,
@@ -248,18 +248,18 @@ mod tests {
         served: Vec<bool>,
     }
 
-    impl Floor {
+    impl Fixture {
         fn with(versions: &[(u64, u8)], policy: Versions) -> Self {
             let there = versions.iter().map(|(version, files)| (ModelVersion(*version), *files)).collect();
-            let mut floor = Self {
+            let mut fixture = Self {
                 there,
                 known: BTreeMap::new(),
                 policy: Some(policy),
                 eager: LoadTrigger::There,
                 served: Vec::new(),
             };
-            floor.settle();
-            floor
+            fixture.settle();
+            fixture
         }
 
         fn next(&self) -> Option<Step> {
@@ -327,116 +327,120 @@ mod tests {
 
     #[test]
     fn a_new_version_takes_the_old_ones_place_in_one_step() {
-        let mut floor = Floor::with(&[(1, 0)], LATEST);
-        floor.put(2, 0);
+        let mut fixture = Fixture::with(&[(1, 0)], LATEST);
+        fixture.put(2, 0);
         let step = Step::Load { version: ModelVersion(2), retire: vec![ModelVersion(1)] };
-        assert_eq!(floor.next(), Some(step));
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 0)]));
+        assert_eq!(fixture.next(), Some(step));
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]));
     }
 
     #[test]
     fn a_broken_version_leaves_the_old_one_and_is_tried_again_when_it_changes() {
-        let mut floor = Floor::with(&[(1, 0)], LATEST);
-        floor.put(2, 1);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 0)]));
-        assert_eq!(floor.settle(), 0, "not again");
-        floor.put(2, 2);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 2)]));
-        floor.put(2, 3);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 2)]), "its older files serve on");
+        let mut fixture = Fixture::with(&[(1, 0)], LATEST);
+        fixture.put(2, 1);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0)]));
+        assert_eq!(fixture.settle(), 0, "not again");
+        fixture.put(2, 2);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 2)]));
+        fixture.put(2, 3);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 2)]), "its older files serve on");
     }
 
     #[test]
     fn a_start_with_a_broken_newest_version_serves_the_one_before() {
-        let floor = Floor::with(&[(1, 0), (2, 0), (3, 1)], LATEST);
-        assert_eq!(floor.loaded(), [(2, 0)]);
-        let two = Floor::with(&[(1, 0), (2, 1), (3, 0), (4, 0)], Versions::Latest { latest: 3 });
+        let fixture = Fixture::with(&[(1, 0), (2, 0), (3, 1)], LATEST);
+        assert_eq!(fixture.loaded(), [(2, 0)]);
+        let two = Fixture::with(&[(1, 0), (2, 1), (3, 0), (4, 0)], Versions::Latest { latest: 3 });
         assert_eq!(two.loaded(), [(1, 0), (3, 0), (4, 0)]);
     }
 
     #[test]
     fn what_is_gone_or_no_longer_chosen_goes() {
-        let mut floor = Floor::with(&[(1, 0), (2, 0)], ALL);
-        assert_eq!(floor.loaded(), [(1, 0), (2, 0)]);
-        floor.policy = Some(LATEST);
-        floor.settle();
-        assert_eq!(floor.loaded(), [(2, 0)]);
-        floor.there.clear();
-        floor.settle();
-        assert!(floor.loaded().is_empty());
+        let mut fixture = Fixture::with(&[(1, 0), (2, 0)], ALL);
+        assert_eq!(fixture.loaded(), [(1, 0), (2, 0)]);
+        fixture.policy = Some(LATEST);
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(2, 0)]);
+        fixture.there.clear();
+        fixture.settle();
+        assert!(fixture.loaded().is_empty());
     }
 
     #[test]
     fn a_choice_that_does_not_load_keeps_what_serves() {
-        let mut floor = Floor::with(&[(1, 0), (2, 1)], LATEST);
-        floor.policy = Some(Versions::Only(vec![2]));
-        assert_eq!((floor.settle(), floor.loaded()), (0, vec![(1, 0)]));
-        floor.policy = None;
-        floor.settle();
-        assert_eq!(floor.loaded(), [(1, 0)], "settings that cannot be read take nothing down");
+        let mut fixture = Fixture::with(&[(1, 0), (2, 1)], LATEST);
+        fixture.policy = Some(Versions::Only(vec![2]));
+        assert_eq!((fixture.settle(), fixture.loaded()), (0, vec![(1, 0)]));
+        fixture.policy = None;
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(1, 0)], "settings that cannot be read take nothing down");
     }
 
     #[test]
     fn what_was_unloaded_on_request_comes_back_when_it_changes_or_is_asked_for() {
-        let mut floor = Floor::with(&[(1, 0), (2, 0)], LATEST);
-        *floor.known(2) = KnownVersion { unloaded: Some(0), ..KnownVersion::default() };
-        assert_eq!((floor.settle(), floor.loaded()), (0, vec![]), "no older version comes up in its place");
-        floor.known(2).asked = true;
-        floor.settle();
-        assert_eq!(floor.loaded(), [(2, 0)]);
-        *floor.known(2) = KnownVersion { unloaded: Some(0), ..KnownVersion::default() };
-        floor.put(2, 4);
-        floor.settle();
-        assert_eq!(floor.loaded(), [(2, 4)]);
+        let mut fixture = Fixture::with(&[(1, 0), (2, 0)], LATEST);
+        *fixture.known(2) = KnownVersion { unloaded: Some(0), ..KnownVersion::default() };
+        assert_eq!(
+            (fixture.settle(), fixture.loaded()),
+            (0, vec![]),
+            "no older version comes up in its place"
+        );
+        fixture.known(2).asked = true;
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(2, 0)]);
+        *fixture.known(2) = KnownVersion { unloaded: Some(0), ..KnownVersion::default() };
+        fixture.put(2, 4);
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(2, 4)]);
     }
 
     #[test]
     fn what_went_back_serves_where_no_older_version_can() {
-        let mut floor = Floor::with(&[(1, 0), (2, 0)], LATEST);
-        floor.known(2).went_back = Some(0);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 0)]));
-        floor.there.remove(&ModelVersion(1));
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 0)]));
-        floor.put(1, 1);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 0)]), "the older one does not load");
-        floor.put(1, 2);
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 2)]));
+        let mut fixture = Fixture::with(&[(1, 0), (2, 0)], LATEST);
+        fixture.known(2).went_back = Some(0);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0)]));
+        fixture.there.remove(&ModelVersion(1));
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]));
+        fixture.put(1, 1);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(2, 0)]), "the older one does not load");
+        fixture.put(1, 2);
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 2)]));
     }
 
     #[test]
     fn what_was_crowded_out_waits_for_the_next_look_and_takes_nothing_down() {
-        let mut floor = Floor::with(&[(1, 0)], ALL);
-        floor.put(2, 0);
-        floor.known(2).crowded_out = true;
-        assert_eq!((floor.settle(), floor.loaded()), (0, vec![(1, 0)]));
-        floor.known(2).crowded_out = false;
-        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 0), (2, 0)]));
+        let mut fixture = Fixture::with(&[(1, 0)], ALL);
+        fixture.put(2, 0);
+        fixture.known(2).crowded_out = true;
+        assert_eq!((fixture.settle(), fixture.loaded()), (0, vec![(1, 0)]));
+        fixture.known(2).crowded_out = false;
+        assert_eq!((fixture.settle(), fixture.loaded()), (1, vec![(1, 0), (2, 0)]));
     }
 
     #[test]
     fn on_demand_only_what_is_used_is_loaded() {
-        let mut floor = Floor::with(&[], LATEST);
-        floor.eager = LoadTrigger::Used;
-        floor.put(1, 0);
-        assert_eq!(floor.settle(), 0);
-        floor.known(1).asked = true;
-        floor.settle();
-        floor.put(2, 0);
-        floor.settle();
-        assert_eq!(floor.loaded(), [(2, 0)], "a new version takes over where the old one is used");
-        floor.eager = LoadTrigger::Asked;
-        floor.put(2, 2);
-        assert_eq!(floor.settle(), 0);
-        floor.known(1).asked = true;
-        floor.known(1).pinned = true;
-        floor.settle();
-        assert_eq!(floor.loaded(), [(1, 0), (2, 0)], "one that was asked for by its number");
+        let mut fixture = Fixture::with(&[], LATEST);
+        fixture.eager = LoadTrigger::Used;
+        fixture.put(1, 0);
+        assert_eq!(fixture.settle(), 0);
+        fixture.known(1).asked = true;
+        fixture.settle();
+        fixture.put(2, 0);
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(2, 0)], "a new version takes over where the old one is used");
+        fixture.eager = LoadTrigger::Asked;
+        fixture.put(2, 2);
+        assert_eq!(fixture.settle(), 0);
+        fixture.known(1).asked = true;
+        fixture.known(1).pinned = true;
+        fixture.settle();
+        assert_eq!(fixture.loaded(), [(1, 0), (2, 0)], "one that was asked for by its number");
     }
 
     #[test]
     fn a_pinned_version_is_not_the_default_while_its_successor_is_on_other_nodes() {
-        let (floor, one) = (Floor::with(&[(1, 0)], LATEST), [ModelVersion(1)]);
-        let (there, known, eager) = (&floor.there, &floor.known, floor.eager);
+        let (fixture, one) = (Fixture::with(&[(1, 0)], LATEST), [ModelVersion(1)]);
+        let (there, known, eager) = (&fixture.there, &fixture.known, fixture.eager);
         let here =
             Situation { there, policy: Some(&LATEST), known, step_pins: &one, unbound: Vec::new(), eager };
         assert_eq!(Situation { known: &BTreeMap::new(), ..here.clone() }.pin_only(&[], &one), one);
@@ -464,24 +468,24 @@ mod tests {
         fn every_change_comes_to_rest_and_no_takeover_leaves_a_gap(
             changes in prop::collection::vec((repositories(), policies(), 0_usize..3), 1..6),
         ) {
-            let mut floor = Floor::with(&[], ALL);
+            let mut fixture = Fixture::with(&[], ALL);
             for (there, policy, eager) in changes {
-                let had = floor.loaded();
+                let had = fixture.loaded();
                 let keeps = had.iter().any(|(version, _)| there.contains_key(&ModelVersion(*version)));
-                floor.there = there;
-                floor.policy = policy;
-                floor.eager = [LoadTrigger::There, LoadTrigger::Used, LoadTrigger::Asked][eager];
-                floor.settle();
-                prop_assert_eq!(floor.next(), None);
+                fixture.there = there;
+                fixture.policy = policy;
+                fixture.eager = [LoadTrigger::There, LoadTrigger::Used, LoadTrigger::Asked][eager];
+                fixture.settle();
+                prop_assert_eq!(fixture.next(), None);
                 // As long as something was to serve on, something served after every step.
-                let Floor { there, known, policy, eager, .. } = &floor;
+                let Fixture { there, known, policy, eager, .. } = &fixture;
                 let chosen = Situation { there, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), eager: *eager }.chosen();
-                let serves = chosen.iter().any(|version| floor.known.get(version).is_some_and(|known| known.loaded.is_some()));
+                let serves = chosen.iter().any(|version| fixture.known.get(version).is_some_and(|known| known.loaded.is_some()));
                 if !had.is_empty() && keeps && serves {
-                    prop_assert!(floor.served.iter().all(|serves| *serves), "{:?}", floor.served);
+                    prop_assert!(fixture.served.iter().all(|serves| *serves), "{:?}", fixture.served);
                 }
                 // What is loaded is there and chosen, but for the old that stays where the new does not load.
-                for (version, files) in floor.loaded() {
+                for (version, files) in fixture.loaded() {
                     prop_assert!(files.is_multiple_of(2));
                     let is_chosen = chosen.contains(&ModelVersion(version));
                     prop_assert!(is_chosen || !serves, "{} of {:?}", version, chosen);

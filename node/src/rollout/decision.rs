@@ -60,13 +60,13 @@ pub(crate) enum Side {
     Candidate,
 }
 
-/// How it ended.
+/// The outcome of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// The new version takes over.
-    Proved,
+    Promote,
     /// The old one serves again, and why.
-    Back(String),
+    RollBack(String),
 }
 
 /// What one version has done.
@@ -242,7 +242,7 @@ impl Rollout {
     }
 
     /// Takes what is due: the next step, or the end.
-    pub(crate) fn look(&mut self, now: Instant) -> Option<Verdict> {
+    pub(crate) fn look(&mut self, now: Instant) -> Option<Decision> {
         let Some((at, begun)) = self.at else {
             let is_everywhere = self.lacking.as_ref().is_some_and(Vec::is_empty);
             if is_everywhere || self.begun + EVERYWHERE_WITHIN <= now {
@@ -251,7 +251,7 @@ impl Rollout {
             return None;
         };
         if let Some(reason) = self.is_worse() {
-            return Some(Verdict::Back(reason));
+            return Some(Decision::RollBack(reason));
         }
         let is_over = self.steps.get(at).is_none_or(|step| begun + step.time <= now);
         if !is_over || self.candidate.answered < self.answered_before + ANSWERS_MIN {
@@ -261,7 +261,7 @@ impl Rollout {
             return None;
         }
         self.enter(at + 1, now);
-        (self.steps.len() <= at + 1).then_some(Verdict::Proved)
+        (self.steps.len() <= at + 1).then_some(Decision::Promote)
     }
 
     /// Begins a step. Each brings another load, and only times under the same one can be compared.
@@ -320,7 +320,7 @@ mod tests {
     const GOOD: Manner = Manner { fails: 0, loses: 0, takes: Duration::from_millis(20) };
 
     /// Ten calls a second, until the rollout ends; gives how, after how long, and how many calls the new version had.
-    fn run(steps: &str, old: Manner, new: Manner, seed: u64) -> (Verdict, Duration, u64) {
+    fn run(steps: &str, old: Manner, new: Manner, seed: u64) -> (Decision, Duration, u64) {
         let mut rng = StdRng::seed_from_u64(seed);
         let begun = Instant::now();
         let steps = serde_json::from_value(steps.into()).unwrap();
@@ -359,7 +359,7 @@ mod tests {
             let old = Manner { loses: 100, ..GOOD };
             let new = Manner { loses: 100, takes: GOOD.takes / 2, ..GOOD };
             let (verdict, took, _) = run(STEPS, old, new, seed);
-            assert_eq!(verdict, Verdict::Proved, "seed {seed}");
+            assert_eq!(verdict, Decision::Promote, "seed {seed}");
             assert!((Duration::from_secs(240)..Duration::from_secs(250)).contains(&took), "{took:?}");
         }
     }
@@ -374,7 +374,7 @@ mod tests {
         ] {
             for seed in 0..20 {
                 let (verdict, _, calls) = run("10%, 100%", GOOD, new, seed);
-                let Verdict::Back(reason) = verdict else { panic!("{told}: it took over, seed {seed}") };
+                let Decision::RollBack(reason) = verdict else { panic!("{told}: it took over, seed {seed}") };
                 assert!(reason.contains(told), "{reason}");
                 assert!(calls < 150, "{told}: {calls}, seed {seed}");
             }
@@ -408,7 +408,7 @@ mod tests {
         let later = now + Duration::from_secs(60);
         assert_eq!(rollout.look(later), None);
         (0..TIMES_KEPT).for_each(|_| rollout.answered(Side::Candidate, GOOD.takes * 5));
-        assert_eq!(rollout.look(later + Duration::from_secs(60)), Some(Verdict::Proved));
+        assert_eq!(rollout.look(later + Duration::from_secs(60)), Some(Decision::Promote));
     }
 
     #[test]
@@ -423,6 +423,6 @@ mod tests {
         assert_eq!(rollout.look(later), None);
         assert!(rollout.waits_for(later).unwrap().starts_with("0 of the 5 calls"));
         (0..ANSWERS_MIN).for_each(|_| rollout.answered(Side::Candidate, Duration::ZERO));
-        assert_eq!(rollout.look(later), Some(Verdict::Proved));
+        assert_eq!(rollout.look(later), Some(Decision::Promote));
     }
 }

@@ -112,14 +112,14 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::rollout::decision::{Rollout, Route, Side, Verdict};
+    use crate::rollout::decision::{Decision, Rollout, Route, Side};
 
     fn limit() -> NokDifference {
         serde_json::from_value("5%".into()).unwrap()
     }
 
     /// Ten parts a second through a rollout with a limit of 5 %. Returns its end, and the parts until then.
-    fn run(steps: &str, mut is_nok: impl FnMut(Side, u64) -> bool) -> (Verdict, u64) {
+    fn run(steps: &str, mut is_nok: impl FnMut(Side, u64) -> bool) -> (Decision, u64) {
         let begun = Instant::now();
         let steps = serde_json::from_value(steps.into()).unwrap();
         let mut rollout = Rollout::new(&steps, Some(Vec::new()), begun).with_nok_limit(Some(limit()));
@@ -134,7 +134,7 @@ mod tests {
         panic!("it never ends: {rollout:?}");
     }
 
-    fn run_seeded(old: f64, new: f64, seed: u64) -> Verdict {
+    fn run_seeded(old: f64, new: f64, seed: u64) -> Decision {
         let mut rng = StdRng::seed_from_u64(seed);
         let is_nok = |side, _| rng.random::<f64>() < if side == Side::Stable { old } else { new };
         run("10% 1m, 50% 1m, 100% 1m", is_nok).0
@@ -151,10 +151,10 @@ mod tests {
     fn similar_shares_are_promoted_and_others_go_back_in_either_direction() {
         for seed in 0..50 {
             for (old, new) in [(0.0, 0.0), (0.02, 0.02), (0.2, 0.2), (0.02, 0.03)] {
-                assert_eq!(run_seeded(old, new, seed), Verdict::Proved, "{old} to {new}, seed {seed}");
+                assert_eq!(run_seeded(old, new, seed), Decision::Promote, "{old} to {new}, seed {seed}");
             }
             for (old, new) in [(0.02, 1.0), (0.02, 0.12), (0.2, 0.1), (0.2, 0.0)] {
-                assert_ne!(run_seeded(old, new, seed), Verdict::Proved, "{old} to {new}, seed {seed}");
+                assert_ne!(run_seeded(old, new, seed), Decision::Promote, "{old} to {new}, seed {seed}");
             }
         }
     }
@@ -162,10 +162,10 @@ mod tests {
     #[test]
     fn nothing_is_decided_before_the_minimum_of_verdicts() {
         let (verdict, parts) = run("50% 1s", |_, _| false);
-        assert!(verdict == Verdict::Proved && (200..210).contains(&parts), "{parts}");
+        assert!(verdict == Decision::Promote && (200..210).contains(&parts), "{parts}");
         let reason = "100.0 % of 20 parts are NOK, against 0.0 % of 20 with the previous version, and \
                       rollout_nok_difference is 5%";
-        assert_eq!(run("50% 1s", |side, _| side == Side::Candidate).0, Verdict::Back(reason.to_owned()));
+        assert_eq!(run("50% 1s", |side, _| side == Side::Candidate).0, Decision::RollBack(reason.to_owned()));
     }
 
     #[test]
@@ -174,11 +174,11 @@ mod tests {
         for cavities in [2, 4, 10] {
             assert_eq!(
                 run("10% 1m, 50% 1m", |_, part| part % cavities == 1).0,
-                Verdict::Proved,
+                Decision::Promote,
                 "{cavities}"
             );
         }
         // A bad lot comes when the new version has all parts.
-        assert_eq!(run("50% 1m, 100% 1m", |_, part| part > 610).0, Verdict::Proved);
+        assert_eq!(run("50% 1m, 100% 1m", |_, part| part > 610).0, Decision::Promote);
     }
 }

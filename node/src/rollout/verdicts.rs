@@ -3,7 +3,7 @@
 use lineside_wire::{EngineInfo, Task, Tensor, bytes_elements};
 use serde::Deserialize;
 
-use super::nok_share::VerdictCounts;
+use crate::rollout::nok_share::VerdictCounts;
 
 /// A version's words for pass and fail, of each task that has them.
 #[derive(Debug, Default)]

@@ -16,16 +16,16 @@ fn spec(name: &str, shape: &[i64]) -> TensorSpec {
 /// A model that adds up what it is given: its state is behind the input `x` and before the output `y`.
 #[test]
 fn what_was_kept_before_a_node_was_out_of_work_is_not_gone_on_with() {
-    let floor = Floor::new();
-    assert_eq!(floor.sum(part("a").with(START), 2.0), 2.0);
-    assert_eq!(floor.sum(part("b").with(START), 3.0), 3.0);
-    let running = floor.begin(part("b")).unwrap();
-    floor.sequences.forget();
-    assert_eq!(floor.code(part("a")), FaultCode::SequenceLost);
-    let outputs = floor.run(running, 1.0).unwrap();
-    let code = floor.code(part("b"));
+    let fixture = Fixture::new();
+    assert_eq!(fixture.sum(part("a").with(START), 2.0), 2.0);
+    assert_eq!(fixture.sum(part("b").with(START), 3.0), 3.0);
+    let running = fixture.begin(part("b")).unwrap();
+    fixture.sequences.forget();
+    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
+    let outputs = fixture.run(running, 1.0).unwrap();
+    let code = fixture.code(part("b"));
     assert_eq!((number(&outputs[0]), code), (4.0, FaultCode::SequenceLost), "it is answered and not kept");
-    assert_eq!(floor.sum(part("a").with(START), 5.0), 5.0);
+    assert_eq!(fixture.sum(part("a").with(START), 5.0), 5.0);
 }
 
 fn signature() -> Signature {
@@ -55,7 +55,7 @@ fn number(tensor: &Tensor) -> f32 {
 }
 
 /// The sequences of one model, and a clock.
-struct Floor {
+struct Fixture {
     sequences: Sequences,
     now: Instant,
 }
@@ -88,7 +88,7 @@ impl Part {
     }
 }
 
-impl Floor {
+impl Fixture {
     fn new() -> Self {
         Self::with(&settings(), "ab12")
     }
@@ -174,187 +174,191 @@ impl Floor {
 
 #[test]
 fn callers_see_a_model_without_its_state() {
-    let visible = Floor::new().sequences.visible(&signature());
+    let visible = Fixture::new().sequences.visible(&signature());
     assert_eq!(visible, Signature { inputs: vec![spec("x", &[-1])], outputs: vec![spec("y", &[-1])] });
 }
 
 #[test]
 fn each_sequence_goes_on_where_it_was_and_ends_when_it_says_so() {
-    let floor = Floor::new();
-    assert_eq!(floor.sum(part("a").with(START), 1.0), 1.0);
-    assert_eq!(floor.sum(part("b").with(START), 10.0), 10.0);
-    assert_eq!(floor.sum(part("a"), 2.0), 3.0);
-    assert_eq!(floor.sum(part("b"), 20.0), 30.0);
-    assert_eq!((floor.left(), floor.bytes()), (2, 8));
-    assert_eq!(floor.sum(part("a").with(END), 4.0), 7.0);
-    assert_eq!((floor.left(), floor.bytes()), (1, 4));
-    assert_eq!(floor.code(part("a")), FaultCode::SequenceLost);
+    let fixture = Fixture::new();
+    assert_eq!(fixture.sum(part("a").with(START), 1.0), 1.0);
+    assert_eq!(fixture.sum(part("b").with(START), 10.0), 10.0);
+    assert_eq!(fixture.sum(part("a"), 2.0), 3.0);
+    assert_eq!(fixture.sum(part("b"), 20.0), 30.0);
+    assert_eq!((fixture.left(), fixture.bytes()), (2, 8));
+    assert_eq!(fixture.sum(part("a").with(END), 4.0), 7.0);
+    assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
+    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
     // As with Triton, a sequence that is there begins anew.
-    assert_eq!(floor.sum(part("b").with(START), 5.0), 5.0);
-    assert_eq!(floor.bytes(), 4);
+    assert_eq!(fixture.sum(part("b").with(START), 5.0), 5.0);
+    assert_eq!(fixture.bytes(), 4);
     // A whole one in one request.
-    assert_eq!(floor.sum(part("c").with(START).with(END), 5.0), 5.0);
-    assert_eq!(floor.left(), 1);
+    assert_eq!(fixture.sum(part("c").with(START).with(END), 5.0), 5.0);
+    assert_eq!(fixture.left(), 1);
 }
 
 #[test]
 fn what_never_began_or_was_idle_for_too_long_is_lost_in_words() {
-    let mut floor = Floor::new();
-    let fault = floor.add(part("a"), 1.0).unwrap_err();
+    let mut fixture = Fixture::new();
+    let fault = fixture.add(part("a"), 1.0).unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::SequenceLost, Executed::No));
     assert!(fault.message.contains("\"a\"") && fault.message.contains("60s"), "{fault}");
     assert!(fault.message.ends_with("begin it again with sequence_start"), "{fault}");
 
-    floor.sum(part("a").with(START), 1.0);
-    floor.sum(part("b").with(START), 1.0);
-    floor.pass(IDLE);
-    assert_eq!(floor.sum(part("a"), 1.0), 2.0, "just in time");
-    floor.pass(Duration::from_millis(1));
-    assert_eq!(floor.code(part("b")), FaultCode::SequenceLost);
-    assert_eq!((floor.left(), floor.bytes()), (1, 4));
-    floor.pass(IDLE);
-    assert_eq!((floor.left(), floor.bytes()), (0, 0));
+    fixture.sum(part("a").with(START), 1.0);
+    fixture.sum(part("b").with(START), 1.0);
+    fixture.pass(IDLE);
+    assert_eq!(fixture.sum(part("a"), 1.0), 2.0, "just in time");
+    fixture.pass(Duration::from_millis(1));
+    assert_eq!(fixture.code(part("b")), FaultCode::SequenceLost);
+    assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
+    fixture.pass(IDLE);
+    assert_eq!((fixture.left(), fixture.bytes()), (0, 0));
 }
 
 #[test]
 fn a_sequence_does_not_become_idle_while_its_request_waits_or_runs() {
-    let mut floor = Floor::new();
-    floor.sum(part("a").with(START), 1.0);
-    floor.pass(IDLE);
-    let waiting = floor.step(part("a")).unwrap();
-    floor.pass(IDLE);
-    assert_eq!(floor.left(), 1);
-    let running = floor.sequences.begin(&waiting, floor.now).unwrap();
-    let late = floor.now + IDLE * 5;
-    assert_eq!(floor.sequences.expire(late), Some(late + LOOK_PAUSE));
-    floor.run(running, 1.0).unwrap();
-    assert_eq!(floor.sum(part("a"), 1.0), 3.0);
+    let mut fixture = Fixture::new();
+    fixture.sum(part("a").with(START), 1.0);
+    fixture.pass(IDLE);
+    let waiting = fixture.step(part("a")).unwrap();
+    fixture.pass(IDLE);
+    assert_eq!(fixture.left(), 1);
+    let running = fixture.sequences.begin(&waiting, fixture.now).unwrap();
+    let late = fixture.now + IDLE * 5;
+    assert_eq!(fixture.sequences.expire(late), Some(late + LOOK_PAUSE));
+    fixture.run(running, 1.0).unwrap();
+    assert_eq!(fixture.sum(part("a"), 1.0), 3.0);
 }
 
 #[test]
 fn idle_sequences_are_looked_for_when_the_first_is_due_and_not_oftener() {
-    let mut floor = Floor::new();
-    let begun = floor.now;
-    assert_eq!(floor.sequences.expire(begun), None, "nothing is there to be looked for");
-    floor.sum(part("a").with(START), 1.0);
-    floor.pass(Duration::from_secs(20));
-    floor.sum(part("b").with(START), 1.0);
+    let mut fixture = Fixture::new();
+    let begun = fixture.now;
+    assert_eq!(fixture.sequences.expire(begun), None, "nothing is there to be looked for");
+    fixture.sum(part("a").with(START), 1.0);
+    fixture.pass(Duration::from_secs(20));
+    fixture.sum(part("b").with(START), 1.0);
     let due = begun + IDLE + LOOK_PAUSE;
-    assert_eq!(floor.sequences.expire(floor.now), Some(floor.now + LOOK_PAUSE), "a request has just looked");
-    floor.pass(Duration::from_secs(1));
-    assert_eq!(floor.sequences.expire(floor.now), Some(due));
-    assert_eq!(floor.sequences.expire(due), Some(due + Duration::from_secs(20)));
-    assert_eq!(floor.bytes(), 4, "without any request");
-    assert_eq!(floor.sequences.expire(due + Duration::from_secs(20)), None);
-    assert_eq!(floor.bytes(), 0);
+    assert_eq!(
+        fixture.sequences.expire(fixture.now),
+        Some(fixture.now + LOOK_PAUSE),
+        "a request has just looked"
+    );
+    fixture.pass(Duration::from_secs(1));
+    assert_eq!(fixture.sequences.expire(fixture.now), Some(due));
+    assert_eq!(fixture.sequences.expire(due), Some(due + Duration::from_secs(20)));
+    assert_eq!(fixture.bytes(), 4, "without any request");
+    assert_eq!(fixture.sequences.expire(due + Duration::from_secs(20)), None);
+    assert_eq!(fixture.bytes(), 0);
 }
 
 #[test]
 fn a_run_that_fails_leaves_its_sequence_as_it_was() {
-    let floor = Floor::new();
-    floor.sum(part("a").with(START), 1.0);
-    drop(floor.begin(part("a")).unwrap());
-    assert_eq!(floor.sum(part("a"), 1.0), 2.0);
+    let fixture = Fixture::new();
+    fixture.sum(part("a").with(START), 1.0);
+    drop(fixture.begin(part("a")).unwrap());
+    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
     // Also one that was to begin anew, or to end.
-    drop(floor.begin(part("a").with(START)).unwrap());
-    drop(floor.begin(part("a").with(END)).unwrap());
-    assert_eq!(floor.sum(part("a"), 1.0), 3.0);
+    drop(fixture.begin(part("a").with(START)).unwrap());
+    drop(fixture.begin(part("a").with(END)).unwrap());
+    assert_eq!(fixture.sum(part("a"), 1.0), 3.0);
     // One that did not begin is not there.
-    drop(floor.begin(part("b").with(START)).unwrap());
-    assert_eq!(floor.code(part("b")), FaultCode::SequenceLost);
-    assert_eq!((floor.left(), floor.bytes()), (1, 4));
+    drop(fixture.begin(part("b").with(START)).unwrap());
+    assert_eq!(fixture.code(part("b")), FaultCode::SequenceLost);
+    assert_eq!((fixture.left(), fixture.bytes()), (1, 4));
 }
 
 #[test]
 fn a_state_that_the_model_cannot_take_again_is_not_kept() {
-    let floor = Floor::new();
-    floor.sum(part("a").with(START), 1.0);
-    let begun = floor.begin(part("a")).unwrap();
-    let fault = begun.keep(vec![numbers("y", &[1.0]), numbers("sum_next", &[1.0, 2.0])], floor.now);
+    let fixture = Fixture::new();
+    fixture.sum(part("a").with(START), 1.0);
+    let begun = fixture.begin(part("a")).unwrap();
+    let fault = begun.keep(vec![numbers("y", &[1.0]), numbers("sum_next", &[1.0, 2.0])], fixture.now);
     let fault = fault.unwrap_err();
     assert_eq!(fault.code, FaultCode::InferenceFailed);
     assert!(fault.message.contains("[2]") && fault.message.contains("\"sum\""), "{fault}");
-    assert_eq!(floor.sum(part("a"), 1.0), 2.0);
+    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
 }
 
 #[test]
 fn two_requests_of_a_sequence_never_run_on_one_state() {
-    let floor = Floor::new();
-    let first = floor.begin(part("a").with(START)).unwrap();
-    assert_eq!(floor.code(part("a")), FaultCode::Busy);
-    assert_eq!(floor.code(part("a").with(START)), FaultCode::Busy);
-    floor.run(first, 1.0).unwrap();
-    assert_eq!(floor.sum(part("a"), 1.0), 2.0);
+    let fixture = Fixture::new();
+    let first = fixture.begin(part("a").with(START)).unwrap();
+    assert_eq!(fixture.code(part("a")), FaultCode::Busy);
+    assert_eq!(fixture.code(part("a").with(START)), FaultCode::Busy);
+    fixture.run(first, 1.0).unwrap();
+    assert_eq!(fixture.sum(part("a"), 1.0), 2.0);
 }
 
 #[test]
 fn there_are_no_more_sequences_than_the_settings_say() {
-    let mut floor = Floor::new();
+    let mut fixture = Fixture::new();
     for id in ["a", "b", "c"] {
-        floor.sum(part(id).with(START), 1.0);
-        floor.pass(Duration::from_secs(10));
+        fixture.sum(part(id).with(START), 1.0);
+        fixture.pass(Duration::from_secs(10));
     }
-    let fault = floor.add(part("d").with(START), 1.0).unwrap_err();
+    let fault = fixture.add(part("d").with(START), 1.0).unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::Busy, Executed::No));
     assert_eq!(fault.retry_after_ms, Some(30_000), "{fault}");
     assert!(fault.message.contains("3 sequences"), "{fault}");
     // Who keeps its own state takes no place, and those that are there go on.
-    floor.add(without_id().with(START).with(STATE), 1.0).unwrap();
-    floor.sum(part("b"), 1.0);
-    floor.pass(Duration::from_secs(31));
-    floor.sum(part("d").with(START), 1.0);
-    assert_eq!(floor.code(part("a")), FaultCode::SequenceLost);
+    fixture.add(without_id().with(START).with(STATE), 1.0).unwrap();
+    fixture.sum(part("b"), 1.0);
+    fixture.pass(Duration::from_secs(31));
+    fixture.sum(part("d").with(START), 1.0);
+    assert_eq!(fixture.code(part("a")), FaultCode::SequenceLost);
 }
 
 #[test]
 fn a_request_without_a_sequence_is_told_both_ways() {
-    let floor = Floor::new();
+    let fixture = Fixture::new();
     for part in [without_id(), without_id().with(START), without_id().with(END), without_id().with(STATE)] {
-        let fault = floor.step(part).unwrap_err();
+        let fault = fixture.step(part).unwrap_err();
         assert_eq!(fault.code, FaultCode::InvalidParams);
         for word in ["counter", "sequence_id", START, STATE] {
             assert!(fault.message.contains(word), "{word}: {fault}");
         }
     }
-    assert_eq!(floor.sum(without_id().with(START).with(END), 2.0), 2.0, "a whole sequence in one request");
+    assert_eq!(fixture.sum(without_id().with(START).with(END), 2.0), 2.0, "a whole sequence in one request");
 }
 
 #[test]
 fn a_caller_that_keeps_the_state_goes_on_at_any_node() {
-    let floor = Floor::new();
-    let other = Floor::new();
-    let (sum, state) = floor.add(without_id().with(START).with(STATE), 1.0).unwrap();
-    assert_eq!((sum, floor.left()), (1.0, 0));
+    let fixture = Fixture::new();
+    let other = Fixture::new();
+    let (sum, state) = fixture.add(without_id().with(START).with(STATE), 1.0).unwrap();
+    assert_eq!((sum, fixture.left()), (1.0, 0));
     let (sum, next) = other.add(without_id().bringing(&state.unwrap()), 2.0).unwrap();
     assert_eq!((sum, other.left(), other.bytes()), (3.0, 0, 0));
     let next = next.unwrap();
     assert_eq!(next.shape.dims(), [1]);
     // The same state again: nothing was remembered.
-    assert_eq!(floor.add(without_id().bringing(&next), 5.0).unwrap().0, 8.0);
-    assert_eq!(floor.add(without_id().bringing(&next), 6.0).unwrap().0, 9.0);
+    assert_eq!(fixture.add(without_id().bringing(&next), 5.0).unwrap().0, 8.0);
+    assert_eq!(fixture.add(without_id().bringing(&next), 6.0).unwrap().0, 9.0);
     // The last one needs no further state.
     assert_eq!(other.sum(without_id().with(END).bringing(&next), 7.0), 10.0);
 }
 
 #[test]
 fn a_node_can_go_on_with_a_state_that_was_taken_along() {
-    let gone = Floor::new();
-    let floor = Floor::new();
+    let gone = Fixture::new();
+    let fixture = Fixture::new();
     let (_, state) = gone.add(part("a").with(START).with(STATE), 1.0).unwrap();
     let state = state.unwrap();
     assert_eq!(gone.sum(part("a"), 1.0), 2.0, "it is kept at the node, too");
-    assert_eq!(floor.sum(part("a").with(START).bringing(&state), 5.0), 6.0);
-    assert_eq!(floor.sum(part("a"), 1.0), 7.0);
-    let fault = floor.step(part("a").bringing(&state)).unwrap_err();
+    assert_eq!(fixture.sum(part("a").with(START).bringing(&state), 5.0), 6.0);
+    assert_eq!(fixture.sum(part("a"), 1.0), 7.0);
+    let fault = fixture.step(part("a").bringing(&state)).unwrap_err();
     assert!(fault.message.contains("add sequence_start"), "{fault}");
 }
 
 #[test]
 fn a_state_of_another_model_and_what_is_none_are_refused_in_words() {
-    let floor = Floor::new();
-    let other = Floor::with(&settings(), "cd34");
+    let fixture = Fixture::new();
+    let other = Fixture::with(&settings(), "cd34");
     let (_, state) = other.add(without_id().with(START).with(STATE), 1.0).unwrap();
-    let refused = |state: Tensor| floor.step(without_id().bringing(&state)).unwrap_err();
+    let refused = |state: Tensor| fixture.step(without_id().bringing(&state)).unwrap_err();
     let fault = refused(state.unwrap());
     assert_eq!(fault.code, FaultCode::InvalidParams);
     assert!(fault.message.contains("of another model or version"), "{fault}");
@@ -371,13 +375,13 @@ fn a_state_of_another_model_and_what_is_none_are_refused_in_words() {
 
 #[test]
 fn names_and_flags_that_cannot_be_meant_are_refused() {
-    let floor = Floor::new();
+    let fixture = Fixture::new();
     let long: &'static str = Box::leak("x".repeat(ID_BYTES_MAX + 1).into_boxed_str());
-    let fault = floor.step(part(long).with(START)).unwrap_err();
+    let fault = fixture.step(part(long).with(START)).unwrap_err();
     assert!(fault.message.contains("257 bytes"), "{fault}");
-    floor.step(part(&long[1..]).with(START)).unwrap();
+    fixture.step(part(&long[1..]).with(START)).unwrap();
     // An empty name is none.
-    floor.step(part("").with(START)).unwrap_err();
+    fixture.step(part("").with(START)).unwrap_err();
 }
 
 #[test]
@@ -390,26 +394,27 @@ fn all_states_together_are_bounded() {
         ..Settings::default()
     };
     let sequences = Sequences::new(&settings, &big, "ab12").unwrap().unwrap();
-    let floor = Floor { sequences, now: Instant::now() };
+    let fixture = Fixture { sequences, now: Instant::now() };
     // Memory that is not written to is none.
     let large = Bytes::from(vec![0; 64 * MIB]);
     let state = Tensor::new("sum_next", Datatype::Fp32, vec![16 * MIB as u64], large).unwrap();
-    let keep = |id| floor.begin(part(id).with(START)).unwrap().keep(vec![state.clone()], floor.now);
-    floor.sum(part("d").with(START), 1.0);
+    let keep = |id| fixture.begin(part(id).with(START)).unwrap().keep(vec![state.clone()], fixture.now);
+    fixture.sum(part("d").with(START), 1.0);
     for id in ["a", "b", "c"] {
         keep(id).unwrap();
     }
     let fault = keep("e").unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::LimitExceeded, Executed::Yes));
-    assert_eq!(floor.code(part("e")), FaultCode::SequenceLost, "it did not begin");
-    assert_eq!(floor.sum(part("d").with(END), 1.0), 2.0);
+    assert_eq!(fixture.code(part("e")), FaultCode::SequenceLost, "it did not begin");
+    assert_eq!(fixture.sum(part("d").with(END), 1.0), 2.0);
     keep("e").unwrap();
-    assert_eq!(floor.bytes(), STATES_BYTES_MAX);
-    assert_eq!(floor.code(part("f").with(START)), FaultCode::Busy);
-    floor.begin(part("a").with(END)).unwrap().keep(vec![state.clone()], floor.now).unwrap();
-    floor.sum(part("f").with(START), 1.0);
+    assert_eq!(fixture.bytes(), STATES_BYTES_MAX);
+    assert_eq!(fixture.code(part("f").with(START)), FaultCode::Busy);
+    fixture.begin(part("a").with(END)).unwrap().keep(vec![state.clone()], fixture.now).unwrap();
+    fixture.sum(part("f").with(START), 1.0);
     // Too much to be carried about.
-    let fault = floor.begin(part("b").with(STATE)).unwrap().keep(vec![state.clone()], floor.now).unwrap_err();
+    let fault =
+        fixture.begin(part("b").with(STATE)).unwrap().keep(vec![state.clone()], fixture.now).unwrap_err();
     assert!(fault.message.contains("a caller can keep"), "{fault}");
 }
 
@@ -484,29 +489,29 @@ fn a_state_that_a_caller_made_up_is_held_to_what_an_input_may_be() {
         signature.inputs[1] = spec;
         let settings = Settings { limits, ..settings() };
         let sequences = Sequences::new(&settings, &signature, "ab12").unwrap().unwrap();
-        Floor { sequences, now: Instant::now() }
+        Fixture { sequences, now: Instant::now() }
     };
     // Anybody can make the check of a handle right.
-    let bring = |floor: &Floor, datatype: Datatype, dims: &[u64], bytes: Vec<u8>| {
+    let bring = |fixture: &Fixture, datatype: Datatype, dims: &[u64], bytes: Vec<u8>| {
         let state = Tensor::new("sum", datatype, dims.to_vec(), bytes.into()).unwrap();
-        let handle = bytes_tensor([floor.sequences.handles.seal(&[state]).as_bytes()]).unwrap();
+        let handle = bytes_tensor([fixture.sequences.handles.seal(&[state]).as_bytes()]).unwrap();
         let brought = Tensor::new(STATE, Datatype::Bytes, vec![1], handle.into()).unwrap();
-        floor.step(without_id().bringing(&brought)).map(drop).map_err(|fault| (fault.code, fault.message))
+        fixture.step(without_id().bringing(&brought)).map(drop).map_err(|fault| (fault.code, fault.message))
     };
     let max_shape = [("sum".to_owned(), vec![3])].into_iter().collect();
     let limits = settings::ModelLimits { max_shape, ..settings::ModelLimits::default() };
-    let floor = with(spec("sum", &[-1]), limits);
-    assert_eq!(bring(&floor, Datatype::Fp32, &[3], vec![0; 12]), Ok(()));
-    let (code, told) = bring(&floor, Datatype::Fp32, &[4], vec![0; 16]).unwrap_err();
+    let fixture = with(spec("sum", &[-1]), limits);
+    assert_eq!(bring(&fixture, Datatype::Fp32, &[3], vec![0; 12]), Ok(()));
+    let (code, told) = bring(&fixture, Datatype::Fp32, &[4], vec![0; 16]).unwrap_err();
     assert!(code == FaultCode::LimitExceeded && told.contains("[3] at most"), "{told}");
 
-    let floor = with(spec("sum", &[]), settings::ModelLimits::default());
-    let (code, told) = bring(&floor, Datatype::Fp32, &[1 << 40, 0], vec![]).unwrap_err();
+    let fixture = with(spec("sum", &[]), settings::ModelLimits::default());
+    let (code, told) = bring(&fixture, Datatype::Fp32, &[1 << 40, 0], vec![]).unwrap_err();
     assert!(code == FaultCode::InvalidParams && told.contains("beside the empty one"), "{told}");
 
     let texts = TensorSpec { datatype: Datatype::Bytes, ..spec("sum", &[-1]) };
-    let floor = with(texts, settings::ModelLimits::default());
+    let fixture = with(texts, settings::ModelLimits::default());
     let bytes = bytes_tensor([&[0xff][..]]).unwrap();
-    let (code, told) = bring(&floor, Datatype::Bytes, &[1], bytes).unwrap_err();
+    let (code, told) = bring(&fixture, Datatype::Bytes, &[1], bytes).unwrap_err();
     assert!(code == FaultCode::InvalidParams && told.contains("UTF-8"), "{told}");
 }

@@ -18,11 +18,7 @@ use lineside_wire::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::{
-    model::Model,
-    service::{CALL_TIME_MAX, NodeState},
-    statistics::now_ms,
-};
+use crate::{model::Model, request::CALL_TIME_MAX, service::NodeState, statistics::now_ms};
 
 impl NodeState {
     /// Writes a text.

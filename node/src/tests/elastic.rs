@@ -24,7 +24,7 @@ use lineside_wire::{Datatype, Fault, FaultCode, Tensor, TensorSpec};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::floor::{Floor, PATIENCE, Request, config, eventually};
+use super::test_node::{PATIENCE, Request, TestNode, config, eventually};
 
 /// A run with this value lasts until the test releases it, or until it is stopped.
 const HELD: f32 = -1.0;
@@ -67,7 +67,7 @@ enum Runner {
 
 impl Kiln {
     /// A node of two sessions with the models `slow` and `other`, both with these settings.
-    async fn start(ms: u64, settings: &str) -> (Arc<Self>, Arc<Floor>) {
+    async fn start(ms: u64, settings: &str) -> (Arc<Self>, Arc<TestNode>) {
         let kiln = Arc::new(Self { home: tempfile::tempdir().unwrap(), shared: Arc::default() });
         for name in ["slow", "other"] {
             let model = kiln.home.path().join(name);
@@ -75,10 +75,10 @@ impl Kiln {
             fs::write(model.join("1/model.onnx"), ms.to_string()).unwrap();
             fs::write(model.join("model.toml"), settings).unwrap();
         }
-        let floor = Floor::with_engine(config(kiln.home.path(), 2, 64), Arc::clone(&kiln) as _);
-        floor.ready().await;
+        let fixture = TestNode::with_engine(config(kiln.home.path(), 2, 64), Arc::clone(&kiln) as _);
+        fixture.ready().await;
         kiln.take_runs();
-        (kiln, Arc::new(floor))
+        (kiln, Arc::new(fixture))
     }
 
     fn take_runs(&self) -> Vec<(Runner, usize)> {
@@ -206,32 +206,32 @@ fn rows(model: &str, values: &[f32]) -> Request {
     Request::of(model).floats("x", &[values.len() as u64], values)
 }
 
-async fn echo(floor: Arc<Floor>, model: &'static str, values: Vec<f32>) -> Result<(), Fault> {
-    assert_eq!(floor.send(rows(model, &values)).await?.floats("y"), values);
+async fn echo(fixture: Arc<TestNode>, model: &'static str, values: Vec<f32>) -> Result<(), Fault> {
+    assert_eq!(fixture.send(rows(model, &values)).await?.floats("y"), values);
     Ok(())
 }
 
 #[tokio::test]
 async fn every_request_of_a_single_caller_runs_wide() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (kiln, fixture) = Kiln::start(3, UNBATCHED).await;
     for _ in 0..4 {
-        echo(Arc::clone(&floor), "slow", vec![1.0]).await.unwrap();
+        echo(Arc::clone(&fixture), "slow", vec![1.0]).await.unwrap();
     }
     assert_eq!(kiln.take_runs(), [(Runner::Wide, 1); 4]);
-    assert!(floor.state("slow", 1).engine.unwrap().finding.ends_with("on an idle node uses 2 cores"));
+    assert!(fixture.state("slow", 1).engine.unwrap().finding.ends_with("on an idle node uses 2 cores"));
 }
 
 #[tokio::test]
 async fn load_that_arrives_during_a_wide_run_does_not_wait_for_it_and_gets_one_core_each() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (kiln, fixture) = Kiln::start(3, UNBATCHED).await;
     let mut wide = JoinSet::new();
-    wide.spawn(echo(Arc::clone(&floor), "slow", vec![HELD]));
+    wide.spawn(echo(Arc::clone(&fixture), "slow", vec![HELD]));
     kiln.until_run_by(Runner::Wide).await;
     kiln.take_runs();
 
     let mut load = JoinSet::new();
     for model in ["slow", "other"].repeat(4) {
-        load.spawn(echo(Arc::clone(&floor), model, vec![1.0]));
+        load.spawn(echo(Arc::clone(&fixture), model, vec![1.0]));
     }
     assert!(load.join_all().await.iter().all(Result::is_ok));
     assert_eq!(kiln.take_runs(), [(Runner::Own, 1); 8]);
@@ -244,40 +244,40 @@ async fn load_that_arrives_during_a_wide_run_does_not_wait_for_it_and_gets_one_c
 #[tokio::test]
 async fn a_short_model_and_explicit_instances_stay_on_one_core() {
     for (ms, instances) in [(0, ""), (3, "threads = 1"), (3, "count = 2"), (3, "spinning = false")] {
-        let (kiln, floor) = Kiln::start(ms, &format!("{IN_PAIRS}[instances]\n{instances}")).await;
-        echo(Arc::clone(&floor), "slow", vec![1.0]).await.unwrap();
-        echo(Arc::clone(&floor), "slow", vec![1.0; 16]).await.unwrap();
+        let (kiln, fixture) = Kiln::start(ms, &format!("{IN_PAIRS}[instances]\n{instances}")).await;
+        echo(Arc::clone(&fixture), "slow", vec![1.0]).await.unwrap();
+        echo(Arc::clone(&fixture), "slow", vec![1.0; 16]).await.unwrap();
         assert_eq!(kiln.take_runs(), [(Runner::Own, 1), (Runner::Own, 16)], "{instances}");
-        let finding = floor.state("slow", 1).engine.unwrap().finding;
+        let finding = fixture.state("slow", 1).engine.unwrap().finding;
         assert_eq!(finding.ends_with("because [instances] is set"), ms > 0, "{finding}");
     }
 }
 
 #[tokio::test]
 async fn a_wide_run_is_stopped_at_its_deadline_and_its_session_serves_again() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (kiln, fixture) = Kiln::start(3, UNBATCHED).await;
     // On a slow machine a request can time out before its run begins.
     let mut timeout = Duration::from_millis(50);
     while kiln.take_runs() != [(Runner::Wide, 1)] {
-        assert!(floor.send(rows("slow", &[HELD]).within(timeout)).await.is_err());
-        eventually("the end of the run", || floor.node.load().running == 0).await;
+        assert!(fixture.send(rows("slow", &[HELD]).within(timeout)).await.is_err());
+        eventually("the end of the run", || fixture.node.load().running == 0).await;
         timeout *= 2;
         assert!(timeout < PATIENCE, "no run was wide");
     }
-    echo(floor, "slow", vec![1.0]).await.unwrap();
+    echo(fixture, "slow", vec![1.0]).await.unwrap();
     assert_eq!(kiln.take_runs(), [(Runner::Wide, 1)]);
 }
 
 #[tokio::test]
 async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
-    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
     for is_compared in [true, true, true, false] {
-        echo(Arc::clone(&floor), "slow", vec![1.0; 8]).await.unwrap();
+        echo(Arc::clone(&fixture), "slow", vec![1.0; 8]).await.unwrap();
         assert_eq!(kiln.take_runs().iter().any(|(_, rows)| *rows == 8), is_compared);
     }
     let values = (0..19).map(|row| if row == 0 { HELD } else { row as f32 }).collect();
     let mut request = JoinSet::new();
-    request.spawn(echo(floor, "slow", values));
+    request.spawn(echo(fixture, "slow", values));
     // Whichever session has the first part is held, so the other takes the rest.
     kiln.until_run_by(Runner::Borrowed).await;
     kiln.until_run_by(Runner::Own).await;
@@ -291,11 +291,11 @@ async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
 
 #[tokio::test]
 async fn a_borrowed_session_starts_no_further_part_once_its_core_is_needed() {
-    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
     let (mut split, mut other) = (JoinSet::new(), JoinSet::new());
-    split.spawn(echo(Arc::clone(&floor), "slow", vec![HELD; 16]));
+    split.spawn(echo(Arc::clone(&fixture), "slow", vec![HELD; 16]));
     kiln.until_run_by(Runner::Borrowed).await;
-    other.spawn(echo(Arc::clone(&floor), "other", vec![HELD_LONGER]));
+    other.spawn(echo(Arc::clone(&fixture), "other", vec![HELD_LONGER]));
     eventually("the other run", || kiln.shared.state.lock().unwrap().runs.contains(&(Runner::Own, 1))).await;
     kiln.release(HELD);
     split.join_next().await.unwrap().unwrap().unwrap();
@@ -308,18 +308,18 @@ async fn a_borrowed_session_starts_no_further_part_once_its_core_is_needed() {
 #[tokio::test]
 async fn rows_are_not_split_when_batching_is_off() {
     for settings in ["[batching]\nmode = \"off\"", UNBATCHED] {
-        let (kiln, floor) = Kiln::start(3, settings).await;
-        echo(floor, "slow", vec![1.0; 16]).await.unwrap();
+        let (kiln, fixture) = Kiln::start(3, settings).await;
+        echo(fixture, "slow", vec![1.0; 16]).await.unwrap();
         assert_eq!(kiln.take_runs(), [(Runner::Wide, 16)]);
     }
 }
 
 #[tokio::test]
 async fn rows_that_depend_on_each_other_only_in_real_requests_get_the_result_of_the_whole() {
-    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
     for _ in 0..5 {
         kiln.take_runs();
-        let response = floor.send(rows("slow", &[COUNTED; 8])).await.unwrap();
+        let response = fixture.send(rows("slow", &[COUNTED; 8])).await.unwrap();
         assert_eq!(response.floats("y"), [0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0]);
     }
     assert!(matches!(kiln.take_runs()[..], [(_, 8)]), "it is no longer split");
@@ -327,19 +327,19 @@ async fn rows_that_depend_on_each_other_only_in_real_requests_get_the_result_of_
 
 #[tokio::test]
 async fn an_error_in_a_part_names_the_row_of_the_request() {
-    let (_kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (_kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
     let values = (0..16).map(|row| if row == 11 { CRACKED } else { 1.0 }).collect();
-    let fault = echo(floor, "slow", values).await.unwrap_err();
+    let fault = echo(fixture, "slow", values).await.unwrap_err();
     assert!(fault.message.ends_with("row 11 is cracked"), "{fault:?}");
 }
 
 #[tokio::test]
 async fn a_panic_in_a_borrowed_session_costs_only_its_request() {
-    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
     let opened = || kiln.shared.state.lock().unwrap().opened;
     let before = opened();
     let mut request = JoinSet::new();
-    request.spawn(echo(Arc::clone(&floor), "slow", vec![JAMMED; 16]));
+    request.spawn(echo(Arc::clone(&fixture), "slow", vec![JAMMED; 16]));
     kiln.until_run_by(Runner::Borrowed).await;
     kiln.release(JAMMED);
     assert_eq!(request.join_next().await.unwrap().unwrap().unwrap_err().code, FaultCode::Internal);
@@ -347,7 +347,7 @@ async fn a_panic_in_a_borrowed_session_costs_only_its_request() {
     // Both sessions are replaced: the lent one when its worker next has a request.
     for _ in 0..10 {
         let mut load = JoinSet::new();
-        (0..4).for_each(|_| drop(load.spawn(echo(Arc::clone(&floor), "slow", vec![1.0]))));
+        (0..4).for_each(|_| drop(load.spawn(echo(Arc::clone(&fixture), "slow", vec![1.0]))));
         assert!(load.join_all().await.iter().all(Result::is_ok));
     }
     assert_eq!(opened(), before + 2);

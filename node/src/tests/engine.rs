@@ -17,9 +17,9 @@ use lineside_wire::{AlignedBuffer, Datatype, Tensor};
 use tempfile::TempDir;
 
 use super::{
-    floor::eventually,
     graph::{COMPLEX64, FLOAT, INT64, Network, Type, one_node},
     onnx::{library, models},
+    test_node::eventually,
 };
 
 /// A place for models and what is kept of them.

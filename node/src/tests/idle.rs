@@ -3,7 +3,7 @@
 use std::{fs, thread, time::Duration};
 
 use super::{
-    floor::{Floor, PATIENCE, Request, config},
+    test_node::{PATIENCE, Request, TestNode, config},
     workshop::Workshop,
 };
 
@@ -50,11 +50,11 @@ async fn sessions_without_a_call_do_not_compute() {
         ("idle-2/1/model.onnx", "echo"),
         ("idle-2/model.toml", joins),
     ]);
-    let floor = Floor::with_engine(config(&workshop.models(), 3, 9), workshop.engine());
-    floor.ready().await;
+    let fixture = TestNode::with_engine(config(&workshop.models(), 3, 9), workshop.engine());
+    fixture.ready().await;
     until_idle("lineside-idle-", 6);
     for model in ["idle-1", "idle-2", "idle-2"] {
-        floor.send(Request::of(model).floats("x", &[2], &[1.0, 2.0])).await.unwrap();
+        fixture.send(Request::of(model).floats("x", &[2], &[1.0, 2.0])).await.unwrap();
     }
     until_idle("lineside-idle-", 6);
 }

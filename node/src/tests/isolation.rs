@@ -14,13 +14,13 @@ use lineside_wire::{Datatype, Isolation as WireIsolation, Tensor};
 use tempfile::TempDir;
 
 use super::{
-    floor::eventually,
     onnx::{library, models},
+    test_node::eventually,
 };
 use crate::{
     IsolationConfig, isolated,
     isolation::Isolation,
-    model::{ThreadGuard, ThreadsEnded},
+    thread_guard::{ThreadGuard, ThreadsEnded},
 };
 
 /// Makes this test binary the process of a session.

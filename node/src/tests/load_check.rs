@@ -12,7 +12,7 @@ use lineside_node_repository::load_check::LoadCheck;
 use lineside_wire::ModelState;
 
 use super::{
-    floor::{Floor, Request, config, eventually},
+    test_node::{Request, TestNode, config, eventually},
     workshop::Workshop,
 };
 use crate::ModelControl;
@@ -24,7 +24,7 @@ fn floor(
     workshop: &Workshop,
     control: Option<ModelControl>,
     may_be_loaded: impl Fn(&str) -> bool + Send + Sync + 'static,
-) -> (Floor, LoadCheck) {
+) -> (TestNode, LoadCheck) {
     let check = LoadCheck::new(move |_, files| {
         let text = fs::read_to_string(&files["version/model.onnx"]).unwrap();
         if may_be_loaded(&text) { Ok(()) } else { Err("nobody has signed it".to_owned()) }
@@ -32,7 +32,7 @@ fn floor(
     let mut config = config(&workshop.models(), 1, 8);
     config.control = control.unwrap_or(config.control);
     config.load_check = Some(check.clone());
-    (Floor::with_engine(config, workshop.engine()), check)
+    (TestNode::with_engine(config, workshop.engine()), check)
 }
 
 fn x() -> Request {
@@ -43,29 +43,29 @@ fn x() -> Request {
 async fn a_file_that_is_overwritten_between_its_check_and_its_use_does_not_serve() {
     let workshop = Workshop::with(&[(PRESS, "echo")]);
     let file = workshop.models().join(PRESS);
-    let (floor, _) = floor(&workshop, None, move |text| {
+    let (fixture, _) = floor(&workshop, None, move |text| {
         let is_signed = text == "echo";
         fs::write(&file, "panic").unwrap();
         is_signed
     });
-    floor.ready().await;
-    floor.until("press", ModelState::Unavailable).await;
-    assert_eq!(floor.state("press", 1).reason.unwrap(), "nobody has signed it");
-    floor.send(x()).await.unwrap_err();
+    fixture.ready().await;
+    fixture.until("press", ModelState::Unavailable).await;
+    assert_eq!(fixture.state("press", 1).reason.unwrap(), "nobody has signed it");
+    fixture.send(x()).await.unwrap_err();
 }
 
 #[tokio::test]
 async fn a_file_that_was_exchanged_for_a_moment_is_opened_again() {
     let workshop = Workshop::with(&[(PRESS, "hold to open")]);
-    let (floor, _) = floor(&workshop, None, |text| text == "hold to open");
+    let (fixture, _) = floor(&workshop, None, |text| text == "hold to open");
     eventually("the first opening", || workshop.opening() == 1).await;
     workshop.put(PRESS, "fail");
     workshop.put(PRESS, "hold to open");
     workshop.release(1);
     eventually("the second opening", || workshop.opening() == 2).await;
-    assert_eq!(floor.state("press", 1).state, ModelState::Loading, "nobody knows what was opened");
+    assert_eq!(fixture.state("press", 1).state, ModelState::Loading, "nobody knows what was opened");
     workshop.release(1);
-    floor.until("press", ModelState::Ready).await;
+    fixture.until("press", ModelState::Ready).await;
 }
 
 #[tokio::test]
@@ -75,12 +75,12 @@ async fn what_was_refused_is_loaded_when_the_check_says_something_else() {
         let workshop = Workshop::with(&[(PRESS, "echo")]);
         let is_trusted = Arc::new(AtomicBool::new(false));
         let now = Arc::clone(&is_trusted);
-        let (floor, check) = floor(&workshop, control, move |_| now.load(Ordering::Acquire));
-        floor.ready().await;
-        floor.until("press", ModelState::Unavailable).await;
+        let (fixture, check) = floor(&workshop, control, move |_| now.load(Ordering::Acquire));
+        fixture.ready().await;
+        fixture.until("press", ModelState::Unavailable).await;
         is_trusted.store(true, Ordering::Release);
         check.repeat();
-        floor.until("press", ModelState::Ready).await;
-        floor.send(x()).await.unwrap();
+        fixture.until("press", ModelState::Ready).await;
+        fixture.send(x()).await.unwrap();
     }
 }

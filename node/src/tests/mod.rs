@@ -6,7 +6,6 @@ mod batching;
 mod deadlines;
 mod elastic;
 mod engine;
-mod floor;
 mod generate;
 mod graph;
 #[cfg(target_os = "linux")]
@@ -21,6 +20,7 @@ mod rollouts;
 mod safety;
 mod sequences;
 mod tasks;
+mod test_node;
 #[path = "../../generation/src/test_tokenizer.rs"]
 mod test_tokenizer;
 mod validation;

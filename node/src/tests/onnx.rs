@@ -14,8 +14,8 @@ use lineside_wire::{
 use serde_json::Value;
 
 use super::{
-    floor::{Floor, Request, config},
     graph::{BFLOAT16, FLOAT, INT64, STRING, Type, one_node, zip_map},
+    test_node::{Request, TestNode, config},
 };
 use crate::{Node, NodeConfig, NodeError};
 
@@ -40,11 +40,11 @@ fn floats(value: &Value) -> Vec<f32> {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-async fn floor(directory: &str) -> Floor {
+async fn floor(directory: &str) -> TestNode {
     let config = NodeConfig { library: library(), ..config(&models().join(directory), 2, 64) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
-    floor
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
+    fixture
 }
 
 fn add(a: &[f32], b: &[f32]) -> Request {
@@ -53,13 +53,13 @@ fn add(a: &[f32], b: &[f32]) -> Request {
 
 #[tokio::test]
 async fn add_adds() {
-    let floor = floor("repository").await;
+    let fixture = floor("repository").await;
     for case in samples("add.json")["cases"].as_array().unwrap() {
-        let answer = floor.send(add(&floats(&case["a"]), &floats(&case["b"]))).await.unwrap();
+        let answer = fixture.send(add(&floats(&case["a"]), &floats(&case["b"]))).await.unwrap();
         assert_eq!(answer.floats("sum"), floats(&case["sum"]));
         assert_eq!((answer.report.load.running, answer.report.load.slots, answer.report.attempts), (0, 2, 1));
     }
-    let info = floor.state("add", 1);
+    let info = fixture.state("add", 1);
     let spec = |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: vec![-1] };
     assert_eq!((info.state, info.slots), (ModelState::Ready, 2));
     assert_eq!((info.inputs, info.outputs), (vec![spec("a"), spec("b")], vec![spec("sum")]));
@@ -67,7 +67,7 @@ async fn add_adds() {
 
 #[tokio::test]
 async fn the_sample_parts_are_judged_as_their_model_judged_them() {
-    let floor = floor("repository").await;
+    let fixture = floor("repository").await;
     let labels = samples("surface-defects/labels.json");
     let pixels = fs::read(models().join("samples/surface-defects/images.u8")).unwrap();
     let image: Vec<f32> = pixels.iter().map(|grey| f32::from(*grey) / 255.0).collect();
@@ -79,24 +79,24 @@ async fn the_sample_parts_are_judged_as_their_model_judged_them() {
         classes[best].clone()
     };
     let request = Request::of("surface-defects").floats("image", &[100, 1, 64, 64], &image);
-    let answer = floor.send(request).await.unwrap();
+    let answer = fixture.send(request).await.unwrap();
     let batch: Vec<_> = answer.floats("probabilities").chunks(5).map(judge).collect();
     assert!(batch.iter().eq(expected.iter().copied()), "{batch:?}");
     for (one, expected) in image.chunks(64 * 64).zip(&expected) {
         let request = Request::of("surface-defects").floats("image", &[1, 1, 64, 64], one);
-        let answer = floor.send(request).await.unwrap();
+        let answer = fixture.send(request).await.unwrap();
         assert_eq!(judge(&answer.floats("probabilities")), **expected);
     }
 }
 
 #[tokio::test]
 async fn the_sample_bearings_are_judged_as_their_model_judged_them() {
-    let floor = floor("repository").await;
+    let fixture = floor("repository").await;
     let rows = samples("vibration-anomaly/rows.json");
     for row in rows["rows"].as_array().unwrap() {
         let request =
             Request::of("vibration-anomaly").floats("features", &[1, 16], &floats(&row["features"]));
-        let answer = floor.send(request.output("anomalous")).await.unwrap();
+        let answer = fixture.send(request.output("anomalous")).await.unwrap();
         assert_eq!(answer.outputs.len(), 1, "only what was asked for comes");
         assert_eq!(answer.outputs["anomalous"].bytes[0] == 1, row["expected"]);
     }
@@ -124,11 +124,11 @@ fn echoed() -> Vec<(&'static str, Datatype, Vec<u8>)> {
 
 #[tokio::test]
 async fn every_datatype_comes_back_as_it_went() {
-    let floor = floor("test").await;
+    let fixture = floor("test").await;
     let request = echoed().into_iter().fold(Request::of("echo"), |request, (name, datatype, bytes)| {
         request.input(&format!("in_{name}"), datatype, &[2], bytes)
     });
-    let answer = floor.send(request).await.unwrap();
+    let answer = fixture.send(request).await.unwrap();
     for (name, datatype, bytes) in echoed() {
         let output = &answer.outputs[&format!("out_{name}")];
         assert_eq!((output.datatype, output.shape.dims()), (datatype, &[2_u64][..]), "{name}");
@@ -137,7 +137,7 @@ async fn every_datatype_comes_back_as_it_went() {
     let empty = echoed().into_iter().fold(Request::of("echo"), |request, (name, datatype, _)| {
         request.input(&format!("in_{name}"), datatype, &[0], Bytes::new())
     });
-    let answer = floor.send(empty).await.unwrap();
+    let answer = fixture.send(empty).await.unwrap();
     assert!(answer.outputs.len() == 13 && answer.outputs.values().all(|output| output.bytes.is_empty()));
 }
 
@@ -211,7 +211,7 @@ fn session_order(specs: &[TensorSpec]) -> Vec<(String, Datatype, Vec<u8>)> {
 
 #[tokio::test]
 async fn what_does_not_fit_the_model_is_refused_before_it_runs_and_the_node_serves_on() {
-    let floor = floor("repository").await;
+    let fixture = floor("repository").await;
     let one = [1.0_f32];
     let wrong = [
         (add(&one, &one).floats("c", &[1], &one), "no input \"c\""),
@@ -224,35 +224,35 @@ async fn what_does_not_fit_the_model_is_refused_before_it_runs_and_the_node_serv
         (add(&one, &one).output("product"), "no output \"product\""),
     ];
     for (request, words) in wrong {
-        let fault = floor.send(request).await.unwrap_err();
+        let fault = fixture.send(request).await.unwrap_err();
         assert_eq!((fault.code, fault.executed), (FaultCode::InvalidParams, Executed::No));
         assert!(fault.message.contains(words), "{fault}");
     }
     // The file does not say that both have one length: only the run can find that.
-    let fault = floor.send(add(&[1.0, 2.0], &[1.0, 2.0, 3.0])).await.unwrap_err();
+    let fault = fixture.send(add(&[1.0, 2.0], &[1.0, 2.0, 3.0])).await.unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::InferenceFailed, Executed::Yes));
     assert!(fault.message.contains("add failed on this input"), "{fault}");
-    assert_eq!(floor.send(add(&one, &one)).await.unwrap().floats("sum"), [2.0]);
+    assert_eq!(fixture.send(add(&one, &one)).await.unwrap().floats("sum"), [2.0]);
 }
 
 #[tokio::test]
 async fn a_file_that_is_no_model_is_listed_and_leaves_the_node_serving() {
-    let floor = floor("test").await;
-    let broken = floor.state("broken", 1);
+    let fixture = floor("test").await;
+    let broken = fixture.state("broken", 1);
     assert_eq!(broken.state, ModelState::Unavailable);
     let reason = broken.reason.unwrap();
     assert!(reason.starts_with("not an ONNX model: "), "{reason}");
-    let fault = floor.send(Request::of("broken")).await.unwrap_err();
+    let fault = fixture.send(Request::of("broken")).await.unwrap_err();
     assert_eq!(fault.code, FaultCode::ModelUnavailable);
-    assert_eq!(floor.load("broken").await.unwrap_err().code, FaultCode::ModelRejected);
+    assert_eq!(fixture.load("broken").await.unwrap_err().code, FaultCode::ModelRejected);
 
     let slow = Request::of("slow-add").floats("a", &[1], &[2.0]).floats("b", &[1], &[3.0]);
     let slow = slow.input("rounds", Datatype::Int64, &[1], 20_i64.to_le_bytes().to_vec());
-    assert_eq!(floor.send(slow.clone()).await.unwrap().floats("sum"), [5.0]);
-    floor.unload("slow-add").await.unwrap();
-    assert_eq!(floor.send(slow.clone()).await.unwrap_err().code, FaultCode::ModelUnavailable);
-    floor.load("slow-add").await.unwrap();
-    assert_eq!(floor.send(slow).await.unwrap().floats("sum"), [5.0]);
+    assert_eq!(fixture.send(slow.clone()).await.unwrap().floats("sum"), [5.0]);
+    fixture.unload("slow-add").await.unwrap();
+    assert_eq!(fixture.send(slow.clone()).await.unwrap_err().code, FaultCode::ModelUnavailable);
+    fixture.load("slow-add").await.unwrap();
+    assert_eq!(fixture.send(slow).await.unwrap().floats("sum"), [5.0]);
 }
 
 #[tokio::test]
@@ -268,16 +268,16 @@ async fn models_that_no_sample_shows_are_served_or_say_why_not() {
     put("upper.onnx", one_node("StringNormalizer", &row(STRING), &row(STRING), &upper));
     put("cut.onnx", one_node("Identity", &row(FLOAT), &row(FLOAT), &[])[..40].to_vec());
     let config = NodeConfig { library: library(), ..config(home.path(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
 
     let halves = [bf16::MIN, bf16::EPSILON, bf16::NAN].map(bf16::to_le_bytes).concat();
     let request = Request::of("brain").input("x", Datatype::Bf16, &[3], halves.clone());
-    assert_eq!(floor.send(request).await.unwrap().outputs["y"].bytes, halves);
+    assert_eq!(fixture.send(request).await.unwrap().outputs["y"].bytes, halves);
     let square = Request::of("any").floats("x", &[2, 2], &[1.0, 2.0, 3.0, 4.0]);
-    assert_eq!(floor.send(square).await.unwrap().outputs["y"].shape.dims(), [2, 2]);
+    assert_eq!(fixture.send(square).await.unwrap().outputs["y"].shape.dims(), [2, 2]);
 
-    let reason = |name: &str| floor.state(name, 1).reason.unwrap_or_default();
+    let reason = |name: &str| fixture.state(name, 1).reason.unwrap_or_default();
     assert!(reason("bag").contains("only tensors are served"), "{}", reason("bag"));
     assert!(reason("strange").contains("has no operator Weld of ONNX itself"), "{}", reason("strange"));
     assert!(reason("upper").contains("localedef -i xx_XX -f UTF-8 xx_XX.UTF-8"), "{}", reason("upper"));
@@ -289,9 +289,9 @@ async fn a_classifier_of_scikit_learn_gives_its_scores_as_it_was_exported() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("iris.onnx"), zip_map(&["rosa", "seto", "versi"])).unwrap();
     let config = NodeConfig { library: library(), ..config(home.path(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
-    let info = floor.state("iris", 1);
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
+    let info = fixture.state("iris", 1);
     assert_eq!(
         (info.state, &info.outputs[0].shape[..]),
         (ModelState::Ready, &[-1, -1][..]),
@@ -301,7 +301,7 @@ async fn a_classifier_of_scikit_learn_gives_its_scores_as_it_was_exported() {
     let warnings = &info.engine.as_ref().unwrap().warnings;
     assert!(warnings.iter().any(|warning| warning.contains("ZipMap")), "{warnings:?}");
     let rows = [0.1, 0.7, 0.2, 0.9, 0.0, 0.1];
-    let answer = floor.send(Request::of("iris").floats("x", &[2, 3], &rows)).await.unwrap();
+    let answer = fixture.send(Request::of("iris").floats("x", &[2, 3], &rows)).await.unwrap();
     assert_eq!(
         (answer.outputs["scores"].shape.dims(), answer.floats("scores")),
         (&[2, 3][..], rows.to_vec())
@@ -316,20 +316,20 @@ async fn an_output_that_is_too_large_is_told_and_the_node_serves_on() {
     let any = one_node("Identity", &Type::Any(FLOAT), &Type::Any(FLOAT), &[]);
     fs::write(home.path().join("any.onnx"), any).unwrap();
     let config = NodeConfig { library: library(), ..config(home.path(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
     let zeros = |count: i64| {
         Request::of("zeros").input("x", Datatype::Int64, &[1], count.to_le_bytes().to_vec()).output("y")
     };
-    let fault = floor.send(zeros(20_000_000)).await.unwrap_err();
+    let fault = fixture.send(zeros(20_000_000)).await.unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::LimitExceeded, Executed::Yes));
     assert!(fault.message.contains("80000000 bytes"), "{fault}");
-    assert_eq!(floor.send(zeros(3)).await.unwrap().floats("y"), [0.0; 3]);
+    assert_eq!(fixture.send(zeros(3)).await.unwrap().floats("y"), [0.0; 3]);
 
     // No bytes at all, and yet a sum over the second dimension would be four terabytes.
-    let fault = floor.send(Request::of("any").floats("x", &[1 << 40, 0], &[])).await.unwrap_err();
+    let fault = fixture.send(Request::of("any").floats("x", &[1 << 40, 0], &[])).await.unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::InvalidParams, Executed::No));
-    let nothing = floor.send(Request::of("any").floats("x", &[7, 0], &[])).await.unwrap();
+    let nothing = fixture.send(Request::of("any").floats("x", &[7, 0], &[])).await.unwrap();
     assert_eq!(nothing.outputs["y"].shape.dims(), [7, 0]);
 }
 

@@ -6,7 +6,7 @@ use lineside_wire::{Executed, Fault, FaultCode, ModelState, ModelVersion, Parame
 use tokio::task::JoinSet;
 
 use super::{
-    floor::{Answer, Floor, PATIENCE, Request, config, eventually},
+    test_node::{Answer, PATIENCE, Request, TestNode, config, eventually},
     workshop::Workshop,
 };
 use crate::{ModelControl, NodeConfig};
@@ -30,12 +30,12 @@ fn chain(cut: &str, weld: &str) -> Workshop {
     Workshop::with(&[("chain/model.toml", CHAIN), ("cut/1/model.onnx", cut), ("weld/1/model.onnx", weld)])
 }
 
-async fn floor(workshop: &Workshop, change: impl FnOnce(&mut NodeConfig)) -> Arc<Floor> {
+async fn floor(workshop: &Workshop, change: impl FnOnce(&mut NodeConfig)) -> Arc<TestNode> {
     let mut config = config(&workshop.models(), 2, 64);
     change(&mut config);
-    let floor = Floor::with_engine(config, workshop.engine());
-    floor.ready().await;
-    Arc::new(floor)
+    let fixture = TestNode::with_engine(config, workshop.engine());
+    fixture.ready().await;
+    Arc::new(fixture)
 }
 
 fn watching(config: &mut NodeConfig) {
@@ -46,19 +46,19 @@ fn request() -> Request {
     Request::of("chain").floats("x", &[2], &[1.0, 2.0])
 }
 
-fn send_all(floor: &Arc<Floor>, count: usize) -> JoinSet<Result<Answer, Fault>> {
+fn send_all(fixture: &Arc<TestNode>, count: usize) -> JoinSet<Result<Answer, Fault>> {
     let send = |_| {
-        let floor = Arc::clone(floor);
-        async move { floor.send(request()).await }
+        let fixture = Arc::clone(fixture);
+        async move { fixture.send(request()).await }
     };
     (0..count).map(send).collect()
 }
 
 /// Sends requests, none of which may fail, until a state is reached.
-async fn send_until(floor: &Arc<Floor>, is_reached: impl AsyncFn() -> bool) {
+async fn send_until(fixture: &Arc<TestNode>, is_reached: impl AsyncFn() -> bool) {
     let send = async {
         while !is_reached().await {
-            send_all(floor, 4).join_all().await.into_iter().for_each(|response| drop(response.unwrap()));
+            send_all(fixture, 4).join_all().await.into_iter().for_each(|response| drop(response.unwrap()));
         }
     };
     tokio::time::timeout(PATIENCE, send).await.expect("the state is reached");
@@ -71,24 +71,24 @@ fn put_version(workshop: &Workshop, model: &str, version: u64, does: &str) {
     fs::rename(model.join(".part"), model.join(version.to_string())).unwrap();
 }
 
-fn ready_versions(floor: &Floor, model: &str) -> Vec<u64> {
-    let ready = floor.node.models().into_iter().filter(|info| info.state == ModelState::Ready);
+fn ready_versions(fixture: &TestNode, model: &str) -> Vec<u64> {
+    let ready = fixture.node.models().into_iter().filter(|info| info.state == ModelState::Ready);
     ready.filter(|info| info.name.as_str() == model).map(|info| info.version.0).collect()
 }
 
-async fn successes(floor: &Floor, model: &str) -> u64 {
-    floor.statistics(Some(model)).await.unwrap().iter().map(|version| version.success.count).sum()
+async fn successes(fixture: &TestNode, model: &str) -> u64 {
+    fixture.statistics(Some(model)).await.unwrap().iter().map(|version| version.success.count).sum()
 }
 
 #[tokio::test]
 async fn each_step_runs_on_its_own_model_and_counts_there() {
     let workshop = chain("echo", "echo");
-    let floor = floor(&workshop, |_| ()).await;
-    assert_eq!(floor.send(request()).await.unwrap().floats("y"), [1.0, 2.0]);
+    let fixture = floor(&workshop, |_| ()).await;
+    assert_eq!(fixture.send(request()).await.unwrap().floats("y"), [1.0, 2.0]);
     for model in ["chain", "cut", "weld"] {
-        assert_eq!(successes(&floor, model).await, 1, "{model}");
+        assert_eq!(successes(&fixture, model).await, 1, "{model}");
     }
-    let fault = floor.send(Request::of("chain").image(b"no")).await.unwrap_err();
+    let fault = fixture.send(Request::of("chain").image(b"no")).await.unwrap_err();
     assert!(fault.message.contains("does not serve predict"), "{fault}");
 }
 
@@ -96,10 +96,10 @@ async fn each_step_runs_on_its_own_model_and_counts_there() {
 async fn independent_steps_run_together_and_only_they_count_as_load() {
     let workshop = chain("hold", "hold");
     workshop.put("chain/model.toml", &(CHAIN.replace("first.y", "input.x") + "z = \"first.y\"\n"));
-    let floor = floor(&workshop, |_| ()).await;
-    let mut requests = send_all(&floor, 1);
+    let fixture = floor(&workshop, |_| ()).await;
+    let mut requests = send_all(&fixture, 1);
     eventually("both steps", || workshop.begun() == 2).await;
-    assert_eq!((floor.node.load().running, floor.node.load().queued), (2, 0));
+    assert_eq!((fixture.node.load().running, fixture.node.load().queued), (2, 0));
     workshop.release(2);
     requests.join_next().await.unwrap().unwrap().unwrap();
 }
@@ -108,56 +108,56 @@ async fn independent_steps_run_together_and_only_they_count_as_load() {
 async fn admitted_requests_finish_on_a_full_and_draining_node() {
     let workshop = chain("echo", "hold");
     workshop.put("weld/model.toml", "[instances]\ncount = 1\n[queue]\nmax = 1\n");
-    let floor = floor(&workshop, |own| *own = config(&workshop.models(), 3, 1)).await;
-    let admitted = send_all(&floor, 3);
-    eventually("steps beyond both limits", || workshop.begun() == 4 && floor.node.load().queued == 2).await;
-    assert_eq!(floor.send(request()).await.unwrap_err().code, FaultCode::Busy);
-    floor.node.drain();
-    assert!(!floor.node.finished(Duration::ZERO).await);
+    let fixture = floor(&workshop, |own| *own = config(&workshop.models(), 3, 1)).await;
+    let admitted = send_all(&fixture, 3);
+    eventually("steps beyond both limits", || workshop.begun() == 4 && fixture.node.load().queued == 2).await;
+    assert_eq!(fixture.send(request()).await.unwrap_err().code, FaultCode::Busy);
+    fixture.node.drain();
+    assert!(!fixture.node.finished(Duration::ZERO).await);
     workshop.release(3);
     assert!(admitted.join_all().await.iter().all(Result::is_ok));
-    assert!(floor.node.finished(PATIENCE).await);
+    assert!(fixture.node.finished(PATIENCE).await);
 }
 
 #[tokio::test]
 async fn a_failed_step_is_named_and_cancels_the_others() {
     let workshop = chain("hold", "fail");
     workshop.put("chain/model.toml", &(CHAIN.replace("first.y", "input.x") + "z = \"first.y\"\n"));
-    let floor = floor(&workshop, |_| ()).await;
-    let fault = floor.send(request()).await.unwrap_err();
+    let fixture = floor(&workshop, |_| ()).await;
+    let fault = fixture.send(request()).await.unwrap_err();
     assert_eq!((fault.code, fault.executed), (FaultCode::InferenceFailed, Executed::Yes));
     assert!(fault.message.starts_with("step \"second\" (weld version 1): "), "{fault}");
-    assert!(floor.node.finished(PATIENCE).await);
+    assert!(fixture.node.finished(PATIENCE).await);
 }
 
 #[tokio::test]
 async fn a_deadline_or_a_caller_that_leaves_stops_the_step() {
     let workshop = chain("hold", "echo");
-    let floor = floor(&workshop, |_| ()).await;
-    let left = send_all(&floor, 1);
+    let fixture = floor(&workshop, |_| ()).await;
+    let left = send_all(&fixture, 1);
     eventually("the first step", || workshop.begun() == 1).await;
     drop(left);
-    assert!(floor.node.finished(PATIENCE).await);
-    let fault = floor.send(request().within(Duration::from_millis(300))).await.unwrap_err();
+    assert!(fixture.node.finished(PATIENCE).await);
+    let fault = fixture.send(request().within(Duration::from_millis(300))).await.unwrap_err();
     assert!(crate::cancellation::is_abandoned(&fault), "{fault}");
-    assert!(floor.node.finished(PATIENCE).await);
-    assert_eq!(successes(&floor, "weld").await, 0);
+    assert!(fixture.node.finished(PATIENCE).await);
+    assert_eq!(successes(&fixture, "weld").await, 0);
 }
 
 #[tokio::test]
 async fn it_serves_only_while_its_models_do_and_finishes_what_it_began() {
     let workshop = Workshop::with(&[("chain/model.toml", CHAIN), ("cut/1/model.onnx", "hold")]);
-    let floor = floor(&workshop, watching).await;
-    let reason = floor.state("chain", 1).reason.unwrap();
+    let fixture = floor(&workshop, watching).await;
+    let reason = fixture.state("chain", 1).reason.unwrap();
     assert!(reason.starts_with("chain/model.toml line 8: step \"second\" needs the model weld"), "{reason}");
     put_version(&workshop, "weld", 1, "echo");
-    floor.until("chain", ModelState::Ready).await;
+    fixture.until("chain", ModelState::Ready).await;
 
-    let mut begun = send_all(&floor, 1);
+    let mut begun = send_all(&fixture, 1);
     eventually("the first step", || workshop.begun() == 1).await;
     fs::remove_dir_all(workshop.models().join("weld")).unwrap();
-    floor.until("chain", ModelState::Unavailable).await;
-    assert_eq!(floor.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
+    fixture.until("chain", ModelState::Unavailable).await;
+    assert_eq!(fixture.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
     workshop.release(1);
     assert_eq!(begun.join_next().await.unwrap().unwrap().unwrap().floats("y"), [1.0, 2.0]);
 }
@@ -166,13 +166,15 @@ async fn it_serves_only_while_its_models_do_and_finishes_what_it_began() {
 async fn a_new_version_of_a_step_loses_no_request_and_empties_the_cache() {
     let workshop = chain("echo", "echo");
     workshop.put("chain/model.toml", &format!("{CHAIN}[cache]\nbytes_max = 1000000\n"));
-    let floor = floor(&workshop, watching).await;
-    floor.send(request()).await.unwrap();
-    floor.send(request()).await.unwrap();
-    assert_eq!(successes(&floor, "weld").await, 1);
+    let fixture = floor(&workshop, watching).await;
+    fixture.send(request()).await.unwrap();
+    fixture.send(request()).await.unwrap();
+    assert_eq!(successes(&fixture, "weld").await, 1);
     put_version(&workshop, "weld", 2, "echo");
-    send_until(&floor, async || ready_versions(&floor, "weld") == [2] && successes(&floor, "weld").await > 0)
-        .await;
+    send_until(&fixture, async || {
+        ready_versions(&fixture, "weld") == [2] && successes(&fixture, "weld").await > 0
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -181,9 +183,9 @@ async fn a_pinned_version_runs_the_step_and_no_other_request() {
         let workshop = chain("echo", "echo");
         workshop.put("chain/model.toml", &pinning_weld());
         workshop.put("weld/2/model.onnx", "fail");
-        let floor = floor(&workshop, |config| config.on_demand = on_demand).await;
-        floor.send(request()).await.unwrap();
-        let fault = floor.send(Request::of("weld").floats("x", &[1], &[1.0])).await.unwrap_err();
+        let fixture = floor(&workshop, |config| config.on_demand = on_demand).await;
+        fixture.send(request()).await.unwrap();
+        let fault = fixture.send(Request::of("weld").floats("x", &[1], &[1.0])).await.unwrap_err();
         assert_eq!(fault.code, FaultCode::InferenceFailed, "{fault}");
     }
 }
@@ -192,13 +194,13 @@ async fn a_pinned_version_runs_the_step_and_no_other_request() {
 async fn explicit_control_loads_the_steps_with_the_pipeline_and_follows_orders() {
     let workshop = chain("echo", "echo");
     let load = Some(vec!["chain".parse().unwrap()]);
-    let floor = floor(&workshop, |config| config.control = ModelControl::Explicit { load }).await;
-    floor.send(request()).await.unwrap();
-    floor.unload("weld").await.unwrap();
-    let reason = floor.state("chain", 1).reason.unwrap();
+    let fixture = floor(&workshop, |config| config.control = ModelControl::Explicit { load }).await;
+    fixture.send(request()).await.unwrap();
+    fixture.unload("weld").await.unwrap();
+    let reason = fixture.state("chain", 1).reason.unwrap();
     assert!(reason.contains("unloaded on request") && !crate::is_by_order(&reason), "{reason}");
-    floor.load("weld").await.unwrap();
-    floor.send(request()).await.unwrap();
+    fixture.load("weld").await.unwrap();
+    fixture.send(request()).await.unwrap();
 }
 
 #[tokio::test]
@@ -209,25 +211,25 @@ async fn on_demand_it_is_evicted_with_a_step_and_comes_back() {
     workshop.put("large/1/model.onnx", large);
     workshop.put("large/1/weights", &" ".repeat(CHAIN.len() - large.len() + 6));
     let memory_max = Some(2 * (CHAIN.len() as u64 + 8));
-    let floor = floor(&workshop, |config| (config.on_demand, config.memory_max) = (true, memory_max)).await;
-    floor.send(request()).await.unwrap();
+    let fixture = floor(&workshop, |config| (config.on_demand, config.memory_max) = (true, memory_max)).await;
+    fixture.send(request()).await.unwrap();
     workshop.release(2);
-    floor.send(Request::of("large").floats("x", &[1], &[1.0])).await.unwrap();
-    assert_eq!(floor.state("chain", 1).state, ModelState::Unavailable);
-    floor.send(request()).await.unwrap();
+    fixture.send(Request::of("large").floats("x", &[1], &[1.0])).await.unwrap();
+    assert_eq!(fixture.state("chain", 1).state, ModelState::Unavailable);
+    fixture.send(request()).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_canary_that_is_called_only_as_a_step_is_judged() {
     let workshop = chain("echo", "echo");
     workshop.put("weld/model.toml", "rollout = \"50% 1h, 100%\"");
-    let floor = floor(&workshop, watching).await;
+    let fixture = floor(&workshop, watching).await;
     put_version(&workshop, "weld", 2, "fail");
-    let reason = || floor.node.models().pop().filter(|info| info.version.0 == 2)?.reason;
-    send_until(&floor, async || reason().is_some_and(|reason| reason.starts_with("rolled back"))).await;
+    let reason = || fixture.node.models().pop().filter(|info| info.version.0 == 2)?.reason;
+    send_until(&fixture, async || reason().is_some_and(|reason| reason.starts_with("rolled back"))).await;
     put_version(&workshop, "weld", 3, "echo");
-    let share = async || floor.statistics(Some("weld")).await.unwrap().get(1).map(|new| new.success.count);
-    send_until(&floor, async || share().await >= Some(5)).await;
+    let share = async || fixture.statistics(Some("weld")).await.unwrap().get(1).map(|new| new.success.count);
+    send_until(&fixture, async || share().await >= Some(5)).await;
 }
 
 #[tokio::test]
@@ -236,9 +238,9 @@ async fn pipelines_do_not_nest() {
     for (name, step) in [("a", "b"), ("b", "a"), ("own", "own"), ("outer", "chain")] {
         workshop.put(&format!("{name}.toml"), &CHAIN.replace("weld", step));
     }
-    let floor = floor(&workshop, |_| ()).await;
+    let fixture = floor(&workshop, |_| ()).await;
     for name in ["a", "b", "own", "outer"] {
-        let reason = floor.state(name, 1).reason.unwrap();
+        let reason = fixture.state(name, 1).reason.unwrap();
         assert!(reason.contains("line 8") && reason.contains("pipelines do not nest"), "{reason}");
     }
 }
@@ -277,8 +279,8 @@ async fn a_pinned_version_does_not_stand_in_for_the_default() {
     workshop.put("pinned.toml", &pinning_weld());
     workshop.put("weld/model.toml", "versions = [2]");
     workshop.put("weld/2/model.onnx", "corrupt");
-    let floor = floor(&workshop, |_| ()).await;
-    let send = async |model| floor.send(Request::of(model).floats("x", &[1], &[1.0])).await;
+    let fixture = floor(&workshop, |_| ()).await;
+    let send = async |model| fixture.send(Request::of(model).floats("x", &[1], &[1.0])).await;
     send("pinned").await.unwrap();
     for model in ["weld", "chain"] {
         assert_eq!(send(model).await.unwrap_err().code, FaultCode::ModelUnavailable, "{model}");
@@ -290,11 +292,11 @@ async fn a_typo_in_a_serving_pipeline_keeps_its_pins() {
     let workshop = chain("echo", "echo");
     workshop.put("chain/model.toml", &pinning_weld());
     workshop.put("weld/2/model.onnx", "echo");
-    let floor = floor(&workshop, |_| ()).await;
+    let fixture = floor(&workshop, |_| ()).await;
     workshop.put("chain/model.toml", &(pinning_weld() + "oops"));
-    floor.load("weld").await.unwrap();
-    floor.send(request()).await.unwrap();
-    assert!(floor.node.pipelines()[0].models.iter().any(|used| used.version.is_some()));
+    fixture.load("weld").await.unwrap();
+    fixture.send(request()).await.unwrap();
+    assert!(fixture.node.pipelines()[0].models.iter().any(|used| used.version.is_some()));
 }
 
 #[tokio::test]
@@ -305,14 +307,14 @@ async fn a_trial_load_finds_the_pipeline_that_it_would_take_down() {
         "chain/golden/one.json",
         &format!(r#"{{"inputs": {}, "outputs": {}}}"#, tensor("x"), tensor("y")),
     );
-    let floor = floor(&workshop, |_| ()).await;
+    let fixture = floor(&workshop, |_| ()).await;
     for (does, fits) in [("echo", true), ("fail", false)] {
         let pushed = Workshop::with(&[("weld/2/model.onnx", does)]);
-        let trial = floor.node.validate(pushed.models(), "weld".parse().unwrap(), ModelVersion(2)).await;
+        let trial = fixture.node.validate(pushed.models(), "weld".parse().unwrap(), ModelVersion(2)).await;
         let trial = trial.unwrap().unwrap();
         assert_eq!(trial.misfit().is_none(), fits, "{trial:?}");
     }
-    floor.send(request()).await.unwrap();
+    fixture.send(request()).await.unwrap();
 }
 
 #[tokio::test]
@@ -320,20 +322,20 @@ async fn workers_follow_the_steps_or_the_settings_and_an_unused_cache_is_reporte
     let workshop = chain("echo", "echo");
     workshop.put("weld/model.toml", "[instances]\ncount = 5\n[cache]\nbytes_max = 1000000\n");
     workshop.put("own.toml", &format!("{CHAIN}[instances]\ncount = 3\n"));
-    let floor = floor(&workshop, |_| ()).await;
-    assert_eq!([floor.state("chain", 1).slots, floor.state("own", 1).slots], [5, 3]);
-    assert!(floor.state("chain", 1).engine.unwrap().warnings[0].contains("[cache] of weld"));
+    let fixture = floor(&workshop, |_| ()).await;
+    assert_eq!([fixture.state("chain", 1).slots, fixture.state("own", 1).slots], [5, 3]);
+    assert!(fixture.state("chain", 1).engine.unwrap().warnings[0].contains("[cache] of weld"));
 }
 
 #[tokio::test]
 async fn rows_beyond_the_max_batch_size_run_in_parts_and_the_steps_are_reported() {
     let workshop = chain("echo", "echo");
     workshop.put("weld/config.pbtxt", "max_batch_size: 2\n");
-    let floor = floor(&workshop, |_| ()).await;
+    let fixture = floor(&workshop, |_| ()).await;
     let rows = [1.0, 2.0, 3.0, 4.0, 5.0];
-    let response = floor.send(Request::of("chain").floats("x", &[5], &rows)).await.unwrap();
+    let response = fixture.send(Request::of("chain").floats("x", &[5], &rows)).await.unwrap();
     assert_eq!((response.floats("y"), response.outputs.len()), (rows.to_vec(), 1));
-    assert_eq!(successes(&floor, "weld").await, 3);
+    assert_eq!(successes(&fixture, "weld").await, 3);
     let Parameter::Text(steps) = &response.parameters["steps"] else { panic!("{:?}", response.parameters) };
     assert!(
         steps.contains(r#"{"name":"second","model":"weld","version":"1","state":"done","time_ms":"#),

@@ -9,7 +9,7 @@ use lineside_wire::{
 };
 
 use super::{
-    floor::{Floor, Request, config, eventually},
+    test_node::{Request, TestNode, config, eventually},
     workshop::Workshop,
 };
 use crate::{ModelControl, RolloutWord};
@@ -17,13 +17,13 @@ use crate::{ModelControl, RolloutWord};
 const READY: ModelState = ModelState::Ready;
 const UNAVAILABLE: ModelState = ModelState::Unavailable;
 
-async fn floor(workshop: &Workshop) -> Floor {
+async fn floor(workshop: &Workshop) -> TestNode {
     let mut config = config(&workshop.models(), 2, 64);
     config.control = ModelControl::Watch { settle: Duration::from_millis(20) };
     config.rollouts = Some(workshop.models().join(".rollouts.json"));
-    let floor = Floor::with_engine(config, workshop.engine());
-    floor.ready().await;
-    floor
+    let fixture = TestNode::with_engine(config, workshop.engine());
+    fixture.ready().await;
+    fixture
 }
 
 /// Puts a version there whole: no look finds half of it.
@@ -34,27 +34,27 @@ fn put(workshop: &Workshop, version: u64, does: &str, others: &[(&str, &str)]) {
     fs::rename(model.join(".part"), model.join(version.to_string())).unwrap();
 }
 
-fn listed(floor: &Floor) -> Vec<(u64, ModelState)> {
+fn listed(fixture: &TestNode) -> Vec<(u64, ModelState)> {
     let of = |info: &ModelInfo| info.name.as_str() == "press";
-    floor.node.models().iter().filter(|info| of(info)).map(|info| (info.version.0, info.state)).collect()
+    fixture.node.models().iter().filter(|info| of(info)).map(|info| (info.version.0, info.state)).collect()
 }
 
 /// Calls the model, each call answered, until its versions are as wanted; gives which ones answered.
-async fn call_until(floor: &Floor, wanted: &[(u64, ModelState)]) -> Vec<u64> {
+async fn call_until(fixture: &TestNode, wanted: &[(u64, ModelState)]) -> Vec<u64> {
     let mut versions = Vec::new();
     for _ in 0..10_000 {
-        if listed(floor) == wanted {
+        if listed(fixture) == wanted {
             return versions;
         }
-        let answer = floor.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
+        let answer = fixture.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
         versions.push(answer.expect("every call is answered").version.0);
     }
-    panic!("never {wanted:?}, but {:?}", listed(floor));
+    panic!("never {wanted:?}, but {:?}", listed(fixture));
 }
 
-async fn ask(floor: &Floor, order: Option<RolloutOrder>) -> RolloutResult {
+async fn ask(fixture: &TestNode, order: Option<RolloutOrder>) -> RolloutResult {
     let params = RolloutParams { model: Some("press".parse().unwrap()), order };
-    let reply = floor.call(Outbound::new(method::MODELS_ROLLOUT, params)).await.unwrap();
+    let reply = fixture.call(Outbound::new(method::MODELS_ROLLOUT, params)).await.unwrap();
     decode_part(&reply.result).unwrap()
 }
 
@@ -91,34 +91,34 @@ async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_p
 async fn a_good_version_takes_over_step_by_step_and_copies_of_calls_are_answered_by_nobody() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"shadow 1ms, 50% 1ms, 100% 1ms\"");
-    let floor = floor(&workshop).await;
+    let fixture = floor(&workshop).await;
     put(&workshop, 2, "echo", &[]);
-    let versions = call_until(&floor, &[(2, READY)]).await;
+    let versions = call_until(&fixture, &[(2, READY)]).await;
     assert_eq!(versions.first(), Some(&1));
     assert!(versions.contains(&2), "{versions:?}");
     // One that comes without a word takes over at once.
     put(&workshop, 3, "echo", &[("model.toml", "")]);
-    eventually("the next one", || listed(&floor) == [(3, READY)]).await;
+    eventually("the next one", || listed(&fixture) == [(3, READY)]).await;
 }
 
 #[tokio::test]
 async fn what_another_node_has_decided_holds_here() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let floor = floor(&workshop).await;
-    floor.node.rollouts_elsewhere(&[], &[]);
+    let fixture = floor(&workshop).await;
+    fixture.node.rollouts_elsewhere(&[], &[]);
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
-    let rollout = ask(&floor, None).await.rollouts.remove(0);
+    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
+    let rollout = ask(&fixture, None).await.rollouts.remove(0);
     assert_eq!(
         (rollout.state, rollout.step.as_str()),
         (RolloutState::Running, ""),
         "nobody knows what others have"
     );
 
-    let running = floor.state("press", 2).engine.unwrap().rollout.unwrap();
-    floor.node.rollouts_elsewhere(&[back(running)], &[]);
-    eventually("the version before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
+    let running = fixture.state("press", 2).engine.unwrap().rollout.unwrap();
+    fixture.node.rollouts_elsewhere(&[back(running)], &[]);
+    eventually("the version before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
 }
 
 #[tokio::test]
@@ -147,45 +147,45 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
 async fn a_rollout_ends_when_one_of_its_versions_serves_no_longer() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let floor = floor(&workshop).await;
+    let fixture = floor(&workshop).await;
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
+    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
     let params = ModelParams { model: "press".parse().unwrap(), version: Some(ModelVersion(2)) };
-    floor.call(Outbound::new(method::MODELS_UNLOAD, params)).await.unwrap();
-    eventually("the end of the first", || floor.node.rollouts().is_empty()).await;
-    assert_eq!(listed(&floor), [(1, READY), (2, UNAVAILABLE)]);
+    fixture.call(Outbound::new(method::MODELS_UNLOAD, params)).await.unwrap();
+    eventually("the end of the first", || fixture.node.rollouts().is_empty()).await;
+    assert_eq!(listed(&fixture), [(1, READY), (2, UNAVAILABLE)]);
 
     put(&workshop, 3, "echo", &[]);
-    eventually("the next one", || listed(&floor) == [(1, READY), (2, UNAVAILABLE), (3, READY)]).await;
+    eventually("the next one", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE), (3, READY)]).await;
     fs::remove_dir_all(workshop.models().join("press/1")).unwrap();
-    eventually("the end of the second", || floor.node.rollouts().is_empty()).await;
-    assert_eq!(listed(&floor), [(2, UNAVAILABLE), (3, READY)]);
+    eventually("the end of the second", || fixture.node.rollouts().is_empty()).await;
+    assert_eq!(listed(&fixture), [(2, UNAVAILABLE), (3, READY)]);
 }
 
 #[tokio::test]
 async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
     workshop.put("press/model.toml", "rollout = \"10%\"");
-    let floor = floor(&workshop).await;
+    let fixture = floor(&workshop).await;
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
-    ask(&floor, Some(RolloutOrder::Abort)).await;
-    eventually("the version before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
-    assert!(crate::is_by_order(&floor.state("press", 2).reason.unwrap()));
+    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
+    ask(&fixture, Some(RolloutOrder::Abort)).await;
+    eventually("the version before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
+    assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
 }
 
 #[tokio::test]
 async fn a_version_serves_only_with_the_answers_that_lie_beside_it() {
     let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
-    let floor = floor(&workshop).await;
+    let fixture = floor(&workshop).await;
     let golden = |output: &str| {
         let inputs = r#"[{"name": "x", "shape": [2], "datatype": "FP32", "data": [1, 2.5]}]"#;
         format!(r#"{{"id": "7", "inputs": {inputs}, "outputs": [{{"name": "y", "data": {output}}}]}}"#)
     };
     put(&workshop, 2, "echo", &[("golden/part-7.json", &golden("[1, 3]"))]);
-    eventually("the one before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
-    let reason = floor.state("press", 2).reason.unwrap();
+    eventually("the one before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
+    let reason = fixture.state("press", 2).reason.unwrap();
     assert_eq!(reason, "golden/part-7.json: the output \"y\" is 2.5 at index 1, and should be 3");
     workshop.put("press/2/golden/part-7.json", &golden("[1.0005, 2.5]"));
-    eventually("the new one", || listed(&floor) == [(2, READY)]).await;
+    eventually("the new one", || listed(&fixture) == [(2, READY)]).await;
 }

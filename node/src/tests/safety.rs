@@ -16,9 +16,9 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::TempDir;
 
 use super::{
-    floor::{Floor, Request, config},
     graph::{FLOAT, INT64, Network, Type, message, model, number, one_node, text, value},
     onnx::{library, models},
+    test_node::{Request, TestNode, config},
 };
 use crate::{Node, NodeConfig, fuzzing};
 
@@ -114,8 +114,8 @@ async fn weights_outside_the_models_own_directory_are_refused_and_never_opened()
         fs::write(at.join("parts/weights.bin"), weights()).unwrap();
     });
     let config = NodeConfig { library: library(), ..config(&shop.repository(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
 
     for (name, words) in [
         ("absolute", "leads elsewhere"),
@@ -132,16 +132,16 @@ async fn weights_outside_the_models_own_directory_are_refused_and_never_opened()
         ("missing", "no such file"),
         ("short", "wants 16 bytes from byte 0 of \"weights.bin\", which has 15"),
     ] {
-        let fault = floor.load(name).await.unwrap_err();
+        let fault = fixture.load(name).await.unwrap_err();
         assert_eq!(fault.code, FaultCode::ModelRejected, "{name}: {fault}");
         assert!(fault.message.contains(words), "{name}: {fault}");
         assert!(fault.message.contains("the tensor \"w\""), "{name}: {fault}");
-        let listed = floor.state(name, 1);
+        let listed = fixture.state(name, 1);
         assert_eq!(listed.state, ModelState::Unavailable);
         assert!(listed.reason.is_some_and(|reason| reason.contains(words)));
     }
     for name in ["beside", "below"] {
-        let answer = floor.send(Request::of(name).floats("x", &[4], &[1.0, 2.0, 3.0, 4.0])).await.unwrap();
+        let answer = fixture.send(Request::of(name).floats("x", &[4], &[1.0, 2.0, 3.0, 4.0])).await.unwrap();
         assert_eq!(answer.floats("y"), [2.0, 3.0, 4.0, 5.0]);
     }
 }
@@ -325,13 +325,13 @@ async fn a_shape_beyond_the_configured_maximum_is_refused_at_request_time() {
     fs::write(home.path().join("copy.onnx"), any).unwrap();
     fs::write(home.path().join("copy.toml"), "[limits.max_shape]\nx = [3]\n").unwrap();
     let config = NodeConfig { library: library(), ..config(home.path(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
     let of = |length: usize| Request::of("copy").floats("x", &[length as u64], &vec![1.0; length]);
-    let fault = floor.send(of(4)).await.unwrap_err();
+    let fault = fixture.send(of(4)).await.unwrap_err();
     assert_eq!(fault.code, FaultCode::LimitExceeded);
     assert!(fault.message.contains("may have the shape [3] at most, but [4] was sent"), "{fault}");
-    assert_eq!(floor.send(of(3)).await.unwrap().floats("y"), [1.0; 3]);
+    assert_eq!(fixture.send(of(3)).await.unwrap().floats("y"), [1.0; 3]);
 }
 
 proptest! {

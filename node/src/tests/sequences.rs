@@ -10,9 +10,9 @@ use tokio::{
 };
 
 use super::{
-    floor::{Answer, Floor, PATIENCE, Request, config},
     graph::{FLOAT, Network, Type},
     onnx::{library, models},
+    test_node::{Answer, PATIENCE, Request, TestNode, config},
 };
 use crate::{
     Node, NodeConfig,
@@ -27,17 +27,17 @@ fn copy(from: &Path, to: &Path, settings: &str) {
 }
 
 /// A node with the model `accumulate` under these settings, and its repository.
-async fn accumulates(settings: &str) -> (Floor, TempDir) {
+async fn accumulates(settings: &str) -> (TestNode, TempDir) {
     let home = tempfile::tempdir().unwrap();
     copy(&models().join("test/accumulate"), &home.path().join("accumulate"), settings);
     (serves(home.path()).await, home)
 }
 
-async fn serves(repository: &Path) -> Floor {
+async fn serves(repository: &Path) -> TestNode {
     let config = NodeConfig { library: library(), ..config(repository, 2, 64) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
-    floor
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
+    fixture
 }
 
 const STATES: &str = "[sequence]\nstates = [{ input = \"sum\", output = \"sum_next\" }]\n";
@@ -50,32 +50,32 @@ fn with(request: Request, flag: &str) -> Request {
     request.parameter(flag, Parameter::Bool(true))
 }
 
-async fn total(floor: &Floor, request: Request) -> f32 {
-    let answer = floor.send(request).await.unwrap();
+async fn total(fixture: &TestNode, request: Request) -> f32 {
+    let answer = fixture.send(request).await.unwrap();
     assert_eq!(answer.outputs.len(), 1, "{:?}", answer.outputs);
     answer.floats("total")[0]
 }
 
-async fn fault(floor: &Floor, request: Request) -> Fault {
-    floor.send(request).await.unwrap_err()
+async fn fault(fixture: &TestNode, request: Request) -> Fault {
+    fixture.send(request).await.unwrap_err()
 }
 
 #[tokio::test]
 async fn sequences_add_up_each_for_itself() {
-    let (floor, _home) = accumulates(STATES).await;
+    let (fixture, _home) = accumulates(STATES).await;
     let one = |values: &[f32]| x(values).session("one");
     let other = |values: &[f32]| x(values).session("other");
-    assert_eq!(total(&floor, with(one(&[1.0, 2.0]), START)).await, 3.0);
-    assert_eq!(total(&floor, with(other(&[10.0]), START)).await, 10.0);
-    assert_eq!(total(&floor, one(&[4.0])).await, 7.0);
-    assert_eq!(total(&floor, other(&[20.0])).await, 30.0);
-    assert_eq!(total(&floor, with(one(&[8.0]), END)).await, 15.0);
-    let fault = fault(&floor, one(&[1.0])).await;
+    assert_eq!(total(&fixture, with(one(&[1.0, 2.0]), START)).await, 3.0);
+    assert_eq!(total(&fixture, with(other(&[10.0]), START)).await, 10.0);
+    assert_eq!(total(&fixture, one(&[4.0])).await, 7.0);
+    assert_eq!(total(&fixture, other(&[20.0])).await, 30.0);
+    assert_eq!(total(&fixture, with(one(&[8.0]), END)).await, 15.0);
+    let fault = fault(&fixture, one(&[1.0])).await;
     assert_eq!((fault.code, fault.executed), (FaultCode::SequenceLost, Executed::No));
-    assert_eq!(total(&floor, with(other(&[1.0]), START)).await, 1.0, "it begins anew");
-    assert_eq!(total(&floor, with(other(&[1.0]), START).output("total")).await, 1.0);
+    assert_eq!(total(&fixture, with(other(&[1.0]), START)).await, 1.0, "it begins anew");
+    assert_eq!(total(&fixture, with(other(&[1.0]), START).output("total")).await, 1.0);
 
-    let info = floor.state("accumulate", 1);
+    let info = fixture.state("accumulate", 1);
     let spec = |name: &str, shape: &[i64]| TensorSpec {
         name: name.to_owned(),
         datatype: Datatype::Fp32,
@@ -87,13 +87,13 @@ async fn sequences_add_up_each_for_itself() {
 
 #[tokio::test]
 async fn requests_of_one_sequence_that_come_at_once_lose_nothing() {
-    let (floor, _home) = accumulates(STATES).await;
-    total(&floor, with(x(&[0.0]).session("one"), START)).await;
-    let floor = Arc::new(floor);
+    let (fixture, _home) = accumulates(STATES).await;
+    total(&fixture, with(x(&[0.0]).session("one"), START)).await;
+    let fixture = Arc::new(fixture);
     let mut calls = JoinSet::new();
     for _ in 0..32 {
-        let floor = Arc::clone(&floor);
-        calls.spawn(async move { total(&floor, x(&[1.0]).session("one")).await });
+        let fixture = Arc::clone(&fixture);
+        calls.spawn(async move { total(&fixture, x(&[1.0]).session("one")).await });
     }
     let mut totals = calls.join_all().await;
     totals.sort_by(f32::total_cmp);
@@ -102,33 +102,33 @@ async fn requests_of_one_sequence_that_come_at_once_lose_nothing() {
 
 #[tokio::test]
 async fn what_does_not_run_leaves_its_sequence_as_it_was() {
-    let (floor, _home) = accumulates(STATES).await;
+    let (fixture, _home) = accumulates(STATES).await;
     let one = |values: &[f32]| x(values).session("one");
-    assert_eq!(total(&floor, with(one(&[1.0]), START)).await, 1.0);
+    assert_eq!(total(&fixture, with(one(&[1.0]), START)).await, 1.0);
     let wrong = Request::of("accumulate").session("one").input("x", Datatype::Int64, &[1], vec![0; 8]);
-    assert_eq!(fault(&floor, wrong).await.code, FaultCode::InvalidParams);
+    assert_eq!(fault(&fixture, wrong).await.code, FaultCode::InvalidParams);
     let state = Request::of("accumulate").session("one").floats("sum", &[1], &[9.0]);
-    assert!(fault(&floor, state).await.message.contains("no input \"sum\""), "it is the node's");
-    let no_time = floor.send(one(&[1.0]).within(Duration::ZERO)).await;
+    assert!(fault(&fixture, state).await.message.contains("no input \"sum\""), "it is the node's");
+    let no_time = fixture.send(one(&[1.0]).within(Duration::ZERO)).await;
     assert_eq!(no_time.unwrap_err().executed, Executed::No);
-    assert_eq!(total(&floor, one(&[1.0])).await, 2.0);
+    assert_eq!(total(&fixture, one(&[1.0])).await, 2.0);
 }
 
 #[tokio::test]
 async fn a_sequence_that_is_idle_for_too_long_makes_room() {
-    let (floor, _home) = accumulates(&format!("{STATES}idle_timeout = \"1s\"\nmax = 1\n")).await;
+    let (fixture, _home) = accumulates(&format!("{STATES}idle_timeout = \"1s\"\nmax = 1\n")).await;
     let start = |id: &str| with(x(&[1.0]).session(id), START);
-    total(&floor, start("one")).await;
-    let refused = fault(&floor, start("other")).await;
+    total(&fixture, start("one")).await;
+    let refused = fault(&fixture, start("other")).await;
     assert_eq!((refused.code, refused.executed), (FaultCode::Busy, Executed::No));
     assert!(refused.retry_after_ms.is_some_and(|wait| wait <= 1_000), "{refused:?}");
     let until = Instant::now() + PATIENCE;
-    while let Err(refused) = floor.send(start("other")).await {
+    while let Err(refused) = fixture.send(start("other")).await {
         assert_eq!(refused.code, FaultCode::Busy);
         assert!(Instant::now() < until, "no place came");
         sleep(Duration::from_millis(20)).await;
     }
-    let lost = fault(&floor, x(&[1.0]).session("one")).await;
+    let lost = fault(&fixture, x(&[1.0]).session("one")).await;
     assert_eq!(lost.code, FaultCode::SequenceLost);
     assert!(lost.message.contains("idle for more than 1s"), "{lost}");
 }
@@ -163,8 +163,8 @@ async fn a_caller_takes_its_state_to_another_node() {
 #[tokio::test]
 async fn a_model_whose_state_does_not_fit_says_so_and_does_not_serve() {
     let wrong = "[sequence]\nstates = [{ input = \"sum\", output = \"total_next\" }]\n";
-    let (floor, _home) = accumulates(wrong).await;
-    let reason = floor.state("accumulate", 1).reason.unwrap();
+    let (fixture, _home) = accumulates(wrong).await;
+    let reason = fixture.state("accumulate", 1).reason.unwrap();
     assert!(reason.contains("accumulate/model.toml line 2, sequence.states"), "{reason}");
     assert!(reason.contains("no output \"total_next\": it has total, sum_next"), "{reason}");
 }
@@ -178,28 +178,28 @@ fn counts(statistics: &ModelStatistics) -> (u64, u64, u64) {
 async fn what_was_asked_before_is_answered_without_a_run() {
     let home = tempfile::tempdir().unwrap();
     copy(&models().join("repository/add"), &home.path().join("add"), "[cache]\nbytes_max = 1000000\n");
-    let floor = serves(home.path()).await;
+    let fixture = serves(home.path()).await;
     let add = |a: f32| Request::of("add").floats("a", &[1], &[a]).floats("b", &[1], &[1.0]);
-    let counted = async || counts(&floor.statistics(Some("add")).await.unwrap()[0]);
+    let counted = async || counts(&fixture.statistics(Some("add")).await.unwrap()[0]);
     let before = counted().await.0;
-    assert_eq!(floor.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
+    assert_eq!(fixture.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
     // An answer is kept before it is sent.
     for _ in 0..3 {
-        let again = floor.send(add(2.0)).await.unwrap();
+        let again = fixture.send(add(2.0)).await.unwrap();
         assert_eq!((again.floats("sum"), again.report.load.slots), (vec![3.0], 2));
     }
     assert_eq!(counted().await, (before + 1, 3, 1));
-    assert_eq!(floor.send(add(3.0)).await.unwrap().floats("sum"), [4.0]);
+    assert_eq!(fixture.send(add(3.0)).await.unwrap().floats("sum"), [4.0]);
     assert_eq!(counted().await, (before + 2, 3, 2));
     // A version that takes its place begins without answers.
-    floor.load("add").await.unwrap();
-    assert_eq!(floor.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
+    fixture.load("add").await.unwrap();
+    assert_eq!(fixture.send(add(2.0)).await.unwrap().floats("sum"), [3.0]);
     assert_eq!(counted().await.0, before + 3);
     // What is wrong is no answer to be kept.
     let wrong =
         || Request::of("add").floats("a", &[1], &[1.0]).floats("b", &[2], &[1.0, 2.0]).output("product");
     for _ in 0..2 {
-        assert_eq!(fault(&floor, wrong()).await.code, FaultCode::InvalidParams);
+        assert_eq!(fault(&fixture, wrong()).await.code, FaultCode::InvalidParams);
     }
 }
 
@@ -217,11 +217,11 @@ async fn the_largest_shape_is_that_of_the_named_input_whatever_comes_before_it()
     let settings =
         "[sequence]\nstates = [{ input = \"s\", output = \"s_next\" }]\n[limits.max_shape]\nx = [2]\n";
     fs::write(home.path().join("copy.toml"), settings).unwrap();
-    let floor = serves(home.path()).await;
+    let fixture = serves(home.path()).await;
     let of = |values: &[f32]| {
         let request = Request::of("copy").floats("x", &[values.len() as u64], values);
         with(request.session("one"), START)
     };
-    assert_eq!(floor.send(of(&[1.0, 2.0])).await.unwrap().floats("y"), [1.0, 2.0]);
-    assert_eq!(fault(&floor, of(&[1.0, 2.0, 3.0])).await.code, FaultCode::LimitExceeded);
+    assert_eq!(fixture.send(of(&[1.0, 2.0])).await.unwrap().floats("y"), [1.0, 2.0]);
+    assert_eq!(fault(&fixture, of(&[1.0, 2.0, 3.0])).await.code, FaultCode::LimitExceeded);
 }

@@ -13,9 +13,9 @@ use lineside_wire::{FaultCode, ModelState};
 use tempfile::TempDir;
 
 use super::{
-    floor::{Floor, Request, config},
     graph::{BOOL, FLOAT, INT64, Network, Type, message, model, number, text, value},
     onnx::{library, models},
+    test_node::{Request, TestNode, config},
 };
 use crate::validation::child;
 use crate::{Node, NodeConfig};
@@ -169,6 +169,12 @@ fn a_real_child_tries_a_real_model() {
     assert!(0 < tried.memory_bytes && tried.memory_bytes < GIB, "{tried:?}");
     // The least that `node.trial_memory_max` may be.
     bench.try_out(&real(PATIENCE, GIB / 4), "lib 1", None).unwrap();
+    // A hard limit below that of the validation run, as from systemd's LimitDATA, cannot be raised.
+    let mut limited = real(PATIENCE, 64 * GIB);
+    limited
+        .arguments
+        .splice(..0, ["sh", "-c", "ulimit -d 8388608 && exec env \"$@\"", "sh"].map(OsString::from));
+    bench.try_out(&limited, "lib 1", None).unwrap();
     let broken = Bench::with(b"This is not a model.");
     let told = broken.refused(&real(PATIENCE, 8 * GIB));
     assert!(told.starts_with("not an ONNX model"), "{told}");
@@ -270,15 +276,15 @@ async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
     let script = format!("case $(cat) in *bad.onnx*) kill -ABRT $$ ;; esac; true | ({})", good(7));
     let trial = Some(shell(&script, PATIENCE));
     let config = NodeConfig { library: library(), trial, ..config(home.path(), 1, 9) };
-    let floor = Floor::around(|id| Node::start(config, id).unwrap());
-    floor.ready().await;
+    let fixture = TestNode::around(|id| Node::start(config, id).unwrap());
+    fixture.ready().await;
 
-    let bad = floor.state("bad", 1);
+    let bad = fixture.state("bad", 1);
     assert_eq!(bad.state, ModelState::Unavailable);
     assert!(
         bad.reason.is_some_and(|reason| reason.contains("crashed its validation run (signal 6, SIGABRT)"))
     );
-    assert_eq!(floor.load("bad").await.unwrap_err().code, FaultCode::ModelRejected);
-    let answer = floor.send(Request::of("good").floats("x", &[2], &[1.0, 2.0])).await.unwrap();
+    assert_eq!(fixture.load("bad").await.unwrap_err().code, FaultCode::ModelRejected);
+    let answer = fixture.send(Request::of("good").floats("x", &[2], &[1.0, 2.0])).await.unwrap();
     assert_eq!(answer.floats("y"), [1.0, 2.0]);
 }

@@ -8,12 +8,13 @@ use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::{
-    QueuedRequest, Worker,
+    Worker,
     work::{AnsweredRun, Work, running},
 };
 use crate::{
     pipeline::{BoundPipeline, PipelineInput, StepOutput, StepTerms, StopSignal, decode},
     queue::Place,
+    request::QueuedRequest,
     statistics::now_ms,
 };
 

@@ -7,13 +7,15 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{
-    Post, QueuedRequest,
+    Post,
     work::{AnsweredRun, Work, running, still_wanted},
 };
 use crate::{
-    elastic::{ElasticSession, SavedTime},
+    elastic::ElasticSession,
     joining::{NotSplit, join, split},
     queue::Place,
+    reply::SavedTime,
+    request::QueuedRequest,
     statistics::now_ms,
 };
 

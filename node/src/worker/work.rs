@@ -8,12 +8,13 @@ use lineside_wire::{Executed, Fault, FaultCode, InferResult, RunReport, Tensor, 
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Post, QueuedRequest};
+use super::Post;
 use crate::{
     batcher::WaitingRequest,
     cancellation::{RunningCall, unwanted},
-    elastic::{ElasticSession, SavedTime},
-    in_process::Reply,
+    elastic::ElasticSession,
+    reply::{Reply, SavedTime},
+    request::QueuedRequest,
     statistics::now_ms,
 };
 
@@ -173,10 +174,8 @@ impl Work<'_> {
             parameters,
         };
         let report = self.report(&mut job, ran);
-        match &mut job.reply {
-            Reply::Rollout(reply) => reply.saved = ran.saved,
-            Reply::Step(reply) => reply.saved = ran.saved,
-            Reply::Peer(_) | Reply::Here(..) => {}
+        if let Reply::Internal(reply) = &mut job.reply {
+            reply.set_saved(ran.saved);
         }
         job.reply.answer(result, report, payload);
     }

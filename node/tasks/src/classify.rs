@@ -10,13 +10,15 @@ mod verdict;
 use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
-use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, Tensor, task_kind};
+use lineside_wire::{Fault, InferParams, ModelName, TaskOutput, TaskSpec, Tensor, task_kind};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::settings::Classify;
 use self::{entities::EntityHead, labels::LabelHead, settings::KEYS};
 use crate::{
-    ModelContext, TaskContext, TaskError,
+    ModelContext,
+    context::TaskContext,
+    error::TaskError,
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
     report::{self, Report, ReportRequest},
@@ -67,10 +69,7 @@ struct Results<'a, T> {
 }
 
 impl TaskKind for Classify {
-    const TASK: Task = Task::Predict;
-    const SECTION: &str = TaskInfo::CLASSIFY;
-    const INPUT: &str = "a text";
-    const INPUTS: &str = "texts to classify";
+    const SPEC: &TaskSpec = TaskSpec::CLASSIFY;
 
     fn files(&self) -> Vec<String> {
         self.text().files()
@@ -81,7 +80,7 @@ impl TaskKind for Classify {
     }
 
     fn is_implied(model: ModelContext<'_>) -> bool {
-        implied::section(model) == Some(Self::SECTION)
+        implied::section(model) == Some(Self::SPEC.section)
     }
 
     fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor,
+    Datatype, Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor,
     bytes_elements, task_kind,
 };
 
@@ -30,15 +30,16 @@ use self::{
     settings::{KEYS, Pooling},
 };
 use crate::{
-    ModelContext, TaskContext, TaskError, invalid,
+    ModelContext,
+    context::TaskContext,
+    error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
-    only_input,
     origins::Origins,
+    parameters::{only_input, wanted, whole},
     text::{
         Row, TEXTS_MAX, TextModel, document::check_response, files::POOLING_FILE, implied, prepare_each,
         tokenizer::Sequence,
     },
-    wanted, whole,
 };
 
 /// Longest vector that a request can ask for.
@@ -71,10 +72,7 @@ struct EmbedRequest {
 }
 
 impl TaskKind for Embed {
-    const TASK: Task = Task::Embed;
-    const SECTION: &str = TaskInfo::EMBED;
-    const INPUT: &str = "texts";
-    const INPUTS: &str = "texts";
+    const SPEC: &TaskSpec = TaskSpec::EMBED;
 
     fn files(&self) -> Vec<String> {
         let of_steps = self.steps.iter().flatten().flat_map(|step| Step::files(step));
@@ -87,7 +85,7 @@ impl TaskKind for Embed {
     }
 
     fn is_implied(model: ModelContext<'_>) -> bool {
-        implied::section(model) == Some(Self::SECTION)
+        implied::section(model) == Some(Self::SPEC.section)
     }
 
     fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {

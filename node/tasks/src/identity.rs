@@ -11,7 +11,7 @@ use lineside_node_repository::settings::{
     effective::{self, Section},
 };
 
-use crate::{Tasks, kind::LoadedTask};
+use crate::{kind::LoadedTask, tasks::Tasks};
 
 const TEMPLATE: &str = include_str!("identity.txt");
 

@@ -10,7 +10,7 @@ use lineside_node_repository::{
 use lineside_node_runtime::backend::Session;
 use lineside_wire::{Datatype, TaskInfo};
 
-use crate::{Tasks, imply_task, model_config::ModelConfig};
+use crate::{imply_task, model_config::ModelConfig, tasks::Tasks};
 
 /// Tasks that are known and not supported, by the start or the end of an architecture's name.
 const UNSUPPORTED: [(&str, &str); 9] = [

@@ -1,52 +1,26 @@
-//! The extension point for task kinds: two traits, and the table of all kinds.
+//! The extension point for task kinds: two traits, and a kind without its type.
 
 use std::{
-    collections::BTreeMap,
     fmt::{self, Debug},
-    sync::{Arc, LazyLock},
+    sync::Arc,
 };
 
 use lineside_node_repository::{
-    Signature, clipped,
-    scan::ScannedModel,
-    settings::{
-        Folder, SettingError, Settings, TaskSchema, TaskSection,
-        effective::{self, Section},
-    },
+    clipped,
+    settings::{SettingError, TaskSection, effective::Section},
 };
-use lineside_wire::{EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, Tensor};
+use lineside_wire::{
+    EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, TaskSpec, Tensor,
+};
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use crate::{
-    ModelContext, TaskContext, TaskError,
-    classify::Classify,
-    embed::Embed,
-    origins::Origins,
-    predict::{Predict, Regions},
-    rerank::Rerank,
-    table::Table,
-};
-
-/// Every task kind, in the order of their sections in the sample file.
-pub(crate) const KINDS: &[Kind] = &[
-    Kind::of::<Predict>(),
-    Kind::of::<Rerank>(),
-    Kind::of::<Classify>(),
-    Kind::of::<Embed>(),
-    Kind::of::<Table>(),
-];
+use crate::{ModelContext, context::TaskContext, error::TaskError, origins::Origins, predict::Regions};
 
 /// A task kind, implemented by the type of its section in `model.toml`.
 pub(crate) trait TaskKind: DeserializeOwned {
-    /// The task on the wire. Released members reject unknown ones, so kinds share them.
-    const TASK: Task;
-    /// The name of its section.
-    const SECTION: &str;
-    /// The input of one request, for messages: "an image".
-    const INPUT: &str;
-    /// Inputs in general, for messages: "images".
-    const INPUTS: &str;
+    /// Its name, input and route.
+    const SPEC: &TaskSpec;
 
     /// The files that the section reads. A change of one reloads the model.
     fn files(&self) -> Vec<String>;
@@ -130,15 +104,15 @@ impl Debug for TaskRequest {
     }
 }
 
-/// A row of [`KINDS`]: a [`TaskKind`] without its type.
+/// A row of `KINDS`: a [`TaskKind`] without its type.
 pub(crate) struct Kind {
     pub(crate) task: Task,
     pub(crate) input: &'static str,
     pub(crate) load: Load,
-    inputs: &'static str,
+    pub(crate) inputs: &'static str,
     pub(crate) section: TaskSection,
-    sections: fn(Option<&Value>) -> Vec<Section>,
-    is_implied: fn(ModelContext<'_>) -> bool,
+    pub(crate) sections: fn(Option<&Value>) -> Vec<Section>,
+    pub(crate) is_implied: fn(ModelContext<'_>) -> bool,
 }
 
 type Load = fn(&Value, ModelContext<'_>) -> Result<LoadedTask, SettingError>;
@@ -189,98 +163,34 @@ impl LoadedTask {
 }
 
 impl Kind {
-    const fn of<K: TaskKind>() -> Self {
+    pub(crate) const fn of<K: TaskKind>() -> Self {
         Self {
-            task: K::TASK,
-            input: K::INPUT,
+            task: K::SPEC.task,
+            input: K::SPEC.input,
             load: |section, model| {
                 let mut settings = typed::<K>(section);
                 let mut origins = Origins::default();
                 settings.complete(model, &mut origins)?;
                 Ok(LoadedTask {
-                    task: K::TASK,
+                    task: K::SPEC.task,
                     handler: settings.load(model)?,
-                    section: K::SECTION,
+                    section: K::SPEC.section,
                     sections: K::sections(Some(&settings)),
                     written: section.clone(),
                     origins,
                 })
             },
-            inputs: K::INPUTS,
-            section: TaskSection { name: K::SECTION, check: |section| Ok(K::deserialize(section)?.files()) },
+            inputs: K::SPEC.inputs,
+            section: TaskSection {
+                name: K::SPEC.section,
+                check: |section| Ok(K::deserialize(section)?.files()),
+            },
             sections: |section| K::sections(section.map(typed::<K>).as_ref()),
             is_implied: K::is_implied,
         }
     }
 }
 
-fn typed<K: TaskKind>(section: &Value) -> K {
+pub(crate) fn typed<K: TaskKind>(section: &Value) -> K {
     K::deserialize(section.clone()).expect("the section was checked when its file was read")
 }
-
-/// The sections of all task kinds, for reading a settings file.
-#[must_use]
-pub fn schema() -> TaskSchema {
-    static SCHEMA: LazyLock<Vec<TaskSection>> =
-        LazyLock::new(|| KINDS.iter().map(|kind| kind.section).collect());
-    &SCHEMA
-}
-
-/// Checks that the sections of tasks in a settings file can be combined.
-///
-/// # Errors
-/// Two of them share a task on the wire, so a request could not say which one it means.
-pub fn check_sections(settings: &Settings) -> Result<(), SettingError> {
-    check_kinds(KINDS, settings)
-}
-
-fn check_kinds(kinds: &[Kind], settings: &Settings) -> Result<(), SettingError> {
-    let mut first = BTreeMap::new();
-    for kind in kinds.iter().filter(|kind| settings.tasks.contains_key(kind.section.name)) {
-        let name = kind.section.name;
-        if let Some(other) = first.insert(kind.task, name) {
-            let reason =
-                format!("[{other}] and [{name}] both serve /{}: remove one of them", kind.task.as_str());
-            return Err(SettingError::new(name, reason));
-        }
-    }
-    Ok(())
-}
-
-/// Adds the task that a model's own file asks for to settings that name none. Returns its inputs, for messages: "images".
-pub fn imply_task(
-    settings: &mut Settings,
-    signature: &Signature,
-    folder: &Folder,
-    graph: &ScannedModel,
-) -> Option<&'static str> {
-    let model = ModelContext { signature, folder, graph };
-    let kind = KINDS.iter().find(|kind| settings.tasks.is_empty() && (kind.is_implied)(model))?;
-    settings.tasks.insert(kind.section.name, toml::Table::new().into());
-    Some(kind.inputs)
-}
-
-/// A model's settings as TOML: every key, those without a value as a comment.
-#[must_use]
-pub fn effective_settings(settings: &Settings) -> String {
-    effective::to_toml(&sections(settings, &[]))
-}
-
-/// A model's settings file with every key, its default and its meaning.
-#[must_use]
-pub fn sample_settings() -> String {
-    effective::sample(sections(&Settings::default(), &[]))
-}
-
-/// All sections of a settings file; those of loaded tasks as the model's own file completed them.
-pub(crate) fn sections(settings: &Settings, loaded: &[LoadedTask]) -> Vec<Section> {
-    let of_tasks =
-        KINDS.iter().flat_map(|kind| match loaded.iter().find(|own| own.section == kind.section.name) {
-            Some(own) => own.sections.clone(),
-            None => (kind.sections)(settings.tasks.get(kind.section.name)),
-        });
-    effective::sections(settings).into_iter().chain(of_tasks).collect()
-}
-
-#[cfg(test)]
-mod tests;

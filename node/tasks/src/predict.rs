@@ -47,7 +47,7 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor, bytes_elements,
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
     bytes_tensor, task_kind,
 };
 
@@ -58,14 +58,14 @@ use self::{
 pub use self::{decoded::DecodedImage, image::is_read_in_place, measure::measure_image};
 pub(crate) use self::{regions::Regions, settings::Predict};
 use crate::{
-    ModelContext, TaskContext, TaskError, invalid,
+    ModelContext,
+    context::TaskContext,
+    error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
-    number,
     numbers::floats,
-    only_input,
     origins::Origins,
+    parameters::{number, only_input, wanted, whole},
     report::{self, Report, ReportRequest},
-    wanted, whole,
 };
 
 /// Most labels or boxes that an answer may hold: some 100 KB of document.
@@ -137,10 +137,7 @@ impl Output {
 }
 
 impl TaskKind for Predict {
-    const TASK: Task = Task::Predict;
-    const SECTION: &str = TaskInfo::PREDICT;
-    const INPUT: &str = "an image";
-    const INPUTS: &str = "images";
+    const SPEC: &TaskSpec = TaskSpec::PREDICT;
 
     fn files(&self) -> Vec<String> {
         let configs = sources::FILES.into_iter().filter(|_| self.use_config).map(str::to_owned);

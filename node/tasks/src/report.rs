@@ -9,7 +9,8 @@ use lineside_wire::{
 };
 
 use crate::{
-    TaskError, invalid, number,
+    error::{TaskError, invalid},
+    parameters::number,
     scores::{Activation, is_probability},
 };
 
@@ -102,7 +103,7 @@ pub fn report_tensor(name: &str, value: &Parameter) -> Result<Tensor, InvalidTen
     Tensor::new(OUTPUT, Datatype::Uint8, vec![json.len() as u64], json.into())
 }
 
-/// Divides what [`Tasks::run`](crate::Tasks::run) returned into the outputs and the parameters of the response.
+/// Divides what [`Tasks::run`](crate::tasks::Tasks::run) returned into the outputs and the parameters of the response.
 #[must_use]
 pub fn split_report(outputs: &[Tensor]) -> (&[Tensor], Parameters) {
     match outputs {

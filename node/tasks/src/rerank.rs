@@ -12,12 +12,14 @@ use lineside_node_repository::{
         effective::{Section, open, written},
     },
 };
-use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, Tensor, TensorSpec, task_kind};
+use lineside_wire::{Fault, InferParams, ModelName, TaskSpec, Tensor, TensorSpec, task_kind};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    ModelContext, TaskContext, TaskError,
+    ModelContext,
+    context::TaskContext,
+    error::TaskError,
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
     scores::{best_first, sigmoid, top},
@@ -99,10 +101,7 @@ impl Rerank {
 }
 
 impl TaskKind for Rerank {
-    const TASK: Task = Task::Predict;
-    const SECTION: &str = TaskInfo::RERANK;
-    const INPUT: &str = "a query and documents";
-    const INPUTS: &str = "documents to rerank";
+    const SPEC: &TaskSpec = TaskSpec::RERANK;
 
     fn files(&self) -> Vec<String> {
         self.text().files()
@@ -132,7 +131,7 @@ impl TaskKind for Rerank {
     }
 
     fn is_implied(model: ModelContext<'_>) -> bool {
-        implied::section(model) == Some(Self::SECTION)
+        implied::section(model) == Some(Self::SPEC.section)
     }
 
     fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor, bytes_elements,
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
     bytes_tensor, task_kind,
 };
 
@@ -41,11 +41,12 @@ use self::{
     response::{Response, ScoreFilter},
 };
 use crate::{
-    ModelContext, TaskContext, TaskError, invalid,
+    ModelContext,
+    context::TaskContext,
+    error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
-    only_input,
     origins::Origins,
-    wanted, whole,
+    parameters::{only_input, wanted, whole},
 };
 
 /// Largest `top_k`, as for images.
@@ -71,10 +72,7 @@ struct TableRequest {
 }
 
 impl TaskKind for Table {
-    const TASK: Task = Task::Predict;
-    const SECTION: &str = TaskInfo::TABLE;
-    const INPUT: &str = "a table";
-    const INPUTS: &str = "tables";
+    const SPEC: &TaskSpec = TaskSpec::TABLE;
 
     fn files(&self) -> Vec<String> {
         Vec::new()
@@ -143,7 +141,7 @@ impl Handler for TableHandler {
             Some(_) => return Err(invalid("the parameter content_type is a string, as text/csv".to_owned())),
         };
         let top_k = whole(params, "top_k", TOP_K_MAX)?.map(|count| count as usize);
-        let filter = ScoreFilter { top_k, threshold: crate::number(params, "threshold")? };
+        let filter = ScoreFilter { top_k, threshold: crate::parameters::number(params, "threshold")? };
         let request = TableRequest { document, content_type, filter };
         Ok(TaskRequest(Box::new(move |turn| self.run(&request, turn))))
     }

@@ -24,7 +24,7 @@ use self::{
     settings::{Keys, Side, TextSettings},
     tokenizer::{Sequence, TextTokenizer},
 };
-use crate::{ModelContext, TaskContext, TaskError, numbers::floats};
+use crate::{ModelContext, context::TaskContext, error::TaskError, numbers::floats};
 
 /// Most texts of a request: OpenAI's own limit, by which its clients split their lists.
 pub(crate) const TEXTS_MAX: usize = 2048;

@@ -9,7 +9,7 @@ const WORD_BYTES_MAX: usize = 32;
 /// `[predict.verdict]`, `[classify.verdict]` or `[table.verdict]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Verdict {
+pub(crate) struct VerdictSettings {
     /// The labels that pass.
     pub(crate) ok: Vec<String>,
     /// The score from which a label counts.
@@ -20,13 +20,13 @@ pub(crate) struct Verdict {
     pub(crate) fail: String,
 }
 
-impl Default for Verdict {
+impl Default for VerdictSettings {
     fn default() -> Self {
         Self { ok: Vec::new(), min_score: None, pass: "OK".to_owned(), fail: "NOK".to_owned() }
     }
 }
 
-impl Verdict {
+impl VerdictSettings {
     /// # Errors
     /// `ok`, whose full name is `key`, has a label that the model lacks.
     pub(crate) fn check_labels(&self, labels: &[String], key: &'static str) -> Result<(), SettingError> {

@@ -21,25 +21,13 @@ mod silence;
 mod source;
 mod warning;
 
+pub use lineside_wire::Verdict;
 use lineside_wire::{ModelVersion, image_check::Cause};
 
 pub use baseline::Baseline;
 pub use monitor::{Quality, StationQuality};
 pub use settings::{AcceptedNok, InvalidAcceptedNok, Settings};
 pub use warning::{Finding, Warning};
-
-/// What became of a part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It passed.
-    Ok,
-    /// It failed.
-    Nok,
-    /// The model's doubt was not resolved.
-    Unsure,
-    /// It got no verdict.
-    Error,
-}
 
 /// One inspected part.
 #[derive(Clone, Copy, Debug)]
@@ -54,16 +42,5 @@ pub struct Part {
     pub near_limit: Option<Cause>,
 }
 
-impl Verdict {
-    /// In the order of their discriminants, by which counters are indexed.
-    const ALL: [Self; 4] = [Self::Ok, Self::Nok, Self::Unsure, Self::Error];
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Nok => "nok",
-            Self::Unsure => "unsure",
-            Self::Error => "error",
-        }
-    }
-}
+/// The verdicts that are counted, in the order of their discriminants, by which counters are indexed.
+const COUNTED: [Verdict; 4] = [Verdict::Ok, Verdict::Nok, Verdict::Unsure, Verdict::Error];

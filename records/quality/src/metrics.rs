@@ -8,7 +8,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
-use crate::{Finding, Part, Verdict};
+use crate::{COUNTED, Finding, Part};
 
 /// Versions of one model or station that are exported: a rollout has two, and errors have none. The one that was used
 /// longest ago makes room.
@@ -20,7 +20,7 @@ const BUCKETS: [f64; 17] =
 
 /// The counters of each version and verdict, with the version that was used last at the end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Versions(Vec<(Option<ModelVersion>, [Counters; Verdict::ALL.len()])>);
+pub(crate) struct Versions(Vec<(Option<ModelVersion>, [Counters; COUNTED.len()])>);
 
 #[derive(Clone, Debug, Default)]
 struct Counters {
@@ -96,7 +96,7 @@ fn each_series(
     for Snapshot { model, station, versions, .. } in sources {
         for (version, verdicts) in &versions.0 {
             let version = version.map(|version| version.to_string()).unwrap_or_default();
-            for (verdict, counters) in Verdict::ALL.into_iter().zip(verdicts) {
+            for (verdict, counters) in COUNTED.into_iter().zip(verdicts) {
                 let (model, version) = (("model", model.as_str()), ("version", version.as_str()));
                 visit([model, version, ("station", station), ("verdict", verdict.name())], counters)?;
             }

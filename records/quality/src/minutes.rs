@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::Verdict;
+use crate::{COUNTED, Verdict};
 
 /// Minutes that are kept, the present one included.
 pub(crate) const MINUTES: u64 = 60;
@@ -13,7 +13,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// The minutes that had parts, by their number since the monitor's first use, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Minutes(VecDeque<(u64, [u32; Verdict::ALL.len()])>);
+pub(crate) struct Minutes(VecDeque<(u64, [u32; COUNTED.len()])>);
 
 /// The number of the minute that `now` lies in.
 pub(crate) fn number(start: Instant, now: Instant) -> u64 {

@@ -15,7 +15,7 @@ use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::time::Instant;
 
 use crate::{
-    Baseline, Finding, Part, Settings, Verdict, Warning,
+    Baseline, COUNTED, Finding, Part, Settings, Verdict, Warning,
     metrics::{self, Snapshot},
     minutes,
     source::Source,
@@ -57,6 +57,9 @@ impl Quality {
     /// Counts a part that came by no station. An error of a model that has given no verdict yet is ignored: it may have
     /// none, or not exist.
     pub fn observe(&self, model: &str, part: Part, now: Instant) {
+        if part.verdict == Verdict::None {
+            return;
+        }
         let minute = self.minute(now);
         if let Some(entry) = self.0.models.read().unwrap_or_else(PoisonError::into_inner).get(model) {
             return entry.lock().add(part, minute, now);
@@ -142,7 +145,7 @@ impl Quality {
         for entry in self.entries() {
             let Ok(model) = entry.model.parse::<ModelName>() else { continue };
             let source = entry.lock();
-            let [ok, nok, unsure, error] = Verdict::ALL.map(|verdict| source.minutes.row(verdict, present));
+            let [ok, nok, unsure, error] = COUNTED.map(|verdict| source.minutes.row(verdict, present));
             let warning = source.findings().next().map(|finding| finding.kind().to_owned());
             let has_parts = [&ok, &nok, &unsure, &error].into_iter().flatten().any(|count| *count > 0);
             let mut row =

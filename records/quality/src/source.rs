@@ -48,6 +48,9 @@ impl Source {
     }
 
     pub(crate) fn add(&mut self, part: Part, minute: u64, now: Instant) {
+        if part.verdict == Verdict::None {
+            return;
+        }
         self.minutes.add(part.verdict, minute);
         self.versions.add(part);
         // Any other error says nothing about the image.
@@ -58,7 +61,7 @@ impl Source {
         let is_nok = match part.verdict {
             Verdict::Ok => false,
             Verdict::Nok => true,
-            Verdict::Unsure | Verdict::Error => return,
+            Verdict::Unsure | Verdict::Error | Verdict::None => return,
         };
         self.judged_at = Some(now);
         // Each detector learns nothing from parts that the other one finds unusual.

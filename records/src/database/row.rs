@@ -50,9 +50,9 @@ pub(crate) struct Body {
 impl Row {
     pub(crate) fn new(sequence: u64, entry: Entry) -> Self {
         let Entry { record, no_image } = entry;
-        let summary = record.prediction.as_deref().map(prediction::summarize).unwrap_or_default();
-        let kept = record.prediction.as_deref().filter(|_| summary.is_kept);
-        let prediction = kept.and_then(|json| str::from_utf8(json).ok()).map(str::to_owned);
+        let (json, summary) = record.prediction.map(|found| (found.json, found.summary)).unzip();
+        let summary = summary.unwrap_or_default();
+        let prediction = json.as_deref().and_then(prediction::kept).map(str::to_owned);
         let body = Body {
             model: record.model,
             verdict: record.verdict,
@@ -61,8 +61,8 @@ impl Row {
             station: record.station,
             part: record.part,
             version: record.version,
-            score: summary.score,
-            prediction_omitted: record.prediction.is_some() && prediction.is_none(),
+            score: summary.decisive_score,
+            prediction_omitted: json.is_some() && prediction.is_none(),
             error: record.error,
             request_id: record.request_id,
             image: record.image.as_deref().map(ImageInfo::of),

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use lineside_records::{Correction, Filter, Member, NewRecord, Record, Search, Settings, Store, Verdict};
+use lineside_wire::wall_clock;
 use tokio::time::{sleep, timeout};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
@@ -21,7 +22,7 @@ pub(crate) fn open(directory: &Path, settings: &Settings) -> Store {
 }
 
 pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64
+    wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
 /// A file that begins as a JPEG does, and differs for each `number`.

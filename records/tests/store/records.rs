@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use lineside_records::{
-    Durations, Failure, Filter, NewRecord, NoImage, Search, Settings, Store, StoreError, Verdict,
+    Durations, Failure, Filter, NewRecord, NoImage, Prediction, Search, Settings, Store, StoreError, Verdict,
 };
 use serde_json::json;
 
@@ -19,7 +19,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         time_ms: 0x019b_5f2c_3a10,
         station: Some("press-1".to_owned()),
         version: Some("2".to_owned()),
-        prediction: Some(prediction.to_string().into()),
+        prediction: Prediction::parse(prediction.to_string().into()).ok(),
         durations: Durations { total_ms: 41.5, inference_ms: Some(8.0), image_wait_ms: None },
         request_id: Some("r1".to_owned()),
         ..bad_part(4711, 5000)
@@ -75,7 +75,7 @@ async fn odd_values_cost_no_record() {
         station: Some(String::new()),
         error: Some(Failure { code: long.clone(), message: long.clone() }),
         durations: Durations { total_ms: f64::NAN, inference_ms: Some(f64::INFINITY), image_wait_ms: None },
-        prediction: Some(vec![0xff].into()),
+        prediction: Some(Prediction { json: vec![0xff].into(), ..Prediction::default() }),
         image: Some("<script>".into()),
         ..NewRecord::default()
     });

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use lineside_records::{
-    Filter, NewRecord, Page, Record, Search, Series, SeriesQuery, Settings, Store, StoreError, Verdict,
+    Filter, NewRecord, Page, Prediction, Record, Search, Series, SeriesQuery, Settings, Store, StoreError,
+    Verdict,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::json;
@@ -44,7 +45,7 @@ impl TestCluster {
                     part: maybe(random, 0.7, &["1", "2"]),
                     version: maybe(random, 0.7, &["1", "2"]),
                     verdict: *Verdict::ALL.choose(random).unwrap(),
-                    prediction: Some(json!({"boxes": boxes}).to_string().into()),
+                    prediction: Prediction::parse(json!({"boxes": boxes}).to_string().into()).ok(),
                     image: random.random_bool(0.2).then(|| jpeg(0, 20)),
                     ..NewRecord::default()
                 });
@@ -175,7 +176,10 @@ async fn page_that_ends_early_for_its_size_loses_nothing_in_a_merge() {
     let stores = [("press", 250_000), ("weld", 1)].map(|(id, bytes)| {
         let store = Store::open(&directory.path().join(id), member(id), &Settings::default()).unwrap();
         for part in 0..12 {
-            let prediction = Some(json!("x".repeat(bytes)).to_string().into());
+            let prediction = Some(Prediction {
+                json: json!("x".repeat(bytes)).to_string().into(),
+                ..Prediction::default()
+            });
             store.submit(NewRecord { time_ms: part, prediction, ..bad_part(part, 0) });
         }
         store

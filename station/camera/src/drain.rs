@@ -6,9 +6,11 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::{
-    CameraError, Frame, Splitter,
-    driver::Shared,
+    Splitter,
+    error::CameraError,
+    frame::Frame,
     pace::Pace,
+    shared_feed::Shared,
     video::{FrameInfo, Video},
 };
 

@@ -3,85 +3,29 @@
 use std::{
     convert::Infallible,
     fs,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
 
 use tokio::{
     runtime,
-    sync::{Notify, oneshot},
+    sync::oneshot,
     time::{Instant, sleep},
 };
-use tracing::{info, warn};
 
 use crate::{
-    CameraConfig, CameraError,
+    CameraConfig,
     config::Source,
-    feed::{Feed, Reply},
+    error::CameraError,
     ffmpeg,
     program::{self, Program},
     retry::Backoff,
-    rtsp, web,
+    rtsp,
+    shared_feed::Shared,
+    web,
 };
 
 /// Time between two looks at the password file after a rejected login.
 const PASSWORD_POLL: Duration = Duration::from_secs(1);
-
-/// What the handles and the thread share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    station: String,
-    feed: Mutex<Feed>,
-    /// Wakes a snapshot camera.
-    pub(crate) requested: Notify,
-    /// Tells a per-part camera that a trigger got no image.
-    pub(crate) missed: Notify,
-    /// Wakes the reader of a per-part camera's images.
-    pub(crate) delivered: Notify,
-}
-
-impl Shared {
-    pub(crate) fn new(station: &str, allow_frozen: bool) -> Self {
-        Self {
-            station: station.to_owned(),
-            feed: Mutex::new(Feed::new(allow_frozen)),
-            requested: Notify::new(),
-            missed: Notify::new(),
-            delivered: Notify::new(),
-        }
-    }
-
-    pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
-        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn request(&self, after: std::time::Instant) -> Reply {
-        let reply = self.feed().request(after);
-        self.requested.notify_one();
-        reply
-    }
-
-    pub(crate) fn fail(&self, error: CameraError) {
-        self.update(|feed| feed.fail(error));
-    }
-
-    /// Logs changes of health only, so that a camera that is off for a night leaves one line.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
-        let mut feed = self.feed();
-        let before = feed.error().map(CameraError::code);
-        let result = change(&mut feed);
-        let after = feed.error().cloned();
-        drop(feed);
-        match after {
-            Some(error) if before != Some(error.code()) => {
-                warn!(station = self.station, %error, "camera failed");
-            }
-            None if before.is_some() => info!(station = self.station, "camera delivers images"),
-            Some(_) | None => {}
-        }
-        result
-    }
-}
 
 /// Runs until the sender of `stopped` is dropped.
 pub(crate) fn run(config: &CameraConfig, shared: &Shared, stopped: oneshot::Receiver<()>) {

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::{CameraError, Frame, Health};
+use crate::{error::CameraError, frame::Frame};
 
 /// How long an image repeats before the camera is frozen. A snapshot may repeat until the sensor's next exposure.
 const FROZEN_AFTER: Duration = Duration::from_millis(500);
@@ -141,6 +141,21 @@ impl Feed {
         let Self { frames, dropped, restarts, .. } = *self;
         Health { error: self.error.clone(), frames, dropped, restarts, last_frame }
     }
+}
+
+/// The state of a camera, for `status`.
+#[derive(Clone, Debug)]
+pub struct Health {
+    /// What a trigger would fail with now; `None` while the camera delivers.
+    pub error: Option<CameraError>,
+    /// Usable images since the start.
+    pub frames: u64,
+    /// Images that were dropped because they were damaged, or may have been old.
+    pub dropped: u64,
+    /// How often the connection or the program was started again.
+    pub restarts: u64,
+    /// When the last usable image arrived.
+    pub last_frame: Option<Instant>,
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use lineside_http::Url;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
-    CameraConfig, CameraError,
+    CameraConfig,
+    error::CameraError,
     program::Program,
     redact,
     secret::{Login, set_login},

@@ -10,12 +10,13 @@ use tokio::{
 };
 
 use crate::{
-    CameraConfig, CameraError, CameraMode, Splitter,
+    CameraConfig, CameraMode, Splitter,
     drain::{self, Chunks},
-    driver::Shared,
+    error::CameraError,
     ffmpeg::log::{Line, Log, without_context},
     pace::Pace,
     redact,
+    shared_feed::Shared,
     video::FrameInfo,
 };
 
@@ -237,7 +238,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::Camera;
+    use crate::camera::Camera;
 
     fn start(command: &[&str]) -> Camera {
         let command = command.iter().copied().map(str::to_owned).collect();

@@ -10,7 +10,8 @@ use tokio::{
 };
 
 use crate::{
-    CameraConfig, CameraError,
+    CameraConfig,
+    error::CameraError,
     secret::{has_credentials, set_login},
 };
 

@@ -3,7 +3,7 @@
 use lineside_http::Url;
 use percent_encoding::percent_decode_str;
 
-use crate::{CameraConfig, CameraError};
+use crate::{CameraConfig, error::CameraError};
 
 /// What precedes a secret behind the host: cameras take their password in the query, and some in the path.
 const SECRET_MARKS: [&str; 3] = ["?", "password=", "pwd="];

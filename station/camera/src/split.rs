@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 
-use crate::Frame;
+use crate::frame::Frame;
 
 /// Largest image: 20 megapixels as BMP.
 const IMAGE_BYTES_MAX: usize = 64 << 20;

@@ -6,7 +6,7 @@ mod lag;
 use std::time::Instant;
 
 use self::{damage::Damage, lag::Lag};
-use crate::CameraError;
+use crate::error::CameraError;
 
 /// What the decoder knows of a frame.
 #[derive(Clone, Debug, PartialEq)]

@@ -12,11 +12,13 @@ use lineside_http::{ClientOptions, RequestBody, SendError, ServiceClient, Servic
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    CameraConfig, CameraError, Frame, Splitter,
+    CameraConfig, Splitter,
     drain::{self, Chunks},
-    driver::Shared,
+    error::CameraError,
+    frame::Frame,
     pace::Pace,
     secret::{Login, has_credentials},
+    shared_feed::Shared,
 };
 
 /// Time between snapshots that nobody waits for. They keep the connection, the login and the health current.

@@ -16,5 +16,5 @@ mod signals;
 mod tests;
 
 pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Output, State, Timing};
-pub use outcome::{ErrorCode, Finding, Outcome, Verdict};
+pub use outcome::{ErrorCode, Finding, Outcome};
 pub use signals::{PlcSignals, StationSignals};

@@ -1,5 +1,7 @@
 //! How an inspection ends, and which predictions pass a part.
 
+use lineside_wire::Verdict;
+
 /// The result of an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -18,6 +20,15 @@ impl Outcome {
             Self::Ok => 1,
             Self::Nok => 2,
             Self::Error(_) => 3,
+        }
+    }
+
+    /// The verdict that is recorded and counted.
+    pub fn verdict(self) -> Verdict {
+        match self {
+            Self::Ok => Verdict::Ok,
+            Self::Nok => Verdict::Nok,
+            Self::Error(_) => Verdict::Error,
         }
     }
 
@@ -143,20 +154,11 @@ impl ErrorCode {
     }
 }
 
-/// A model's verdict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// A good part.
-    Pass,
-    /// A bad part.
-    Fail,
-}
-
 /// What a station needs of a prediction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Finding {
-    /// `None` if the prediction has no verdict, or an unknown word.
-    pub verdict: Option<Verdict>,
+    /// What the model's word means. Only OK and NOK are results.
+    pub verdict: Verdict,
     /// A limit left out a box or a crop.
     pub truncated: bool,
     /// A route found the prediction unsure, and got no better one.
@@ -168,12 +170,12 @@ pub struct Finding {
 impl Finding {
     pub(crate) fn outcome(&self) -> Outcome {
         match self.verdict {
-            None => Outcome::Error(ErrorCode::NoVerdict),
+            Verdict::None | Verdict::Unsure | Verdict::Error => Outcome::Error(ErrorCode::NoVerdict),
             // A defect that was found counts, whatever else was left out.
-            Some(Verdict::Fail) => Outcome::Nok,
-            Some(Verdict::Pass) if self.truncated => Outcome::Error(ErrorCode::Truncated),
-            Some(Verdict::Pass) if self.unsure => Outcome::Error(ErrorCode::Unsure),
-            Some(Verdict::Pass) => Outcome::Ok,
+            Verdict::Nok => Outcome::Nok,
+            Verdict::Ok if self.truncated => Outcome::Error(ErrorCode::Truncated),
+            Verdict::Ok if self.unsure => Outcome::Error(ErrorCode::Unsure),
+            Verdict::Ok => Outcome::Ok,
         }
     }
 }

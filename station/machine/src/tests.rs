@@ -2,15 +2,15 @@ mod per_part;
 
 use std::time::{Duration, Instant};
 
+use lineside_wire::Verdict;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
 use super::*;
 
 const DELAY_MS: u64 = 40;
 const DEADLINE_MS: u64 = 250;
-const PASS: Finding =
-    Finding { verdict: Some(Verdict::Pass), truncated: false, unsure: false, score: Some(0.9) };
-const FAIL: Finding = Finding { verdict: Some(Verdict::Fail), ..PASS };
+const PASS: Finding = Finding { verdict: Verdict::Ok, truncated: false, unsure: false, score: Some(0.9) };
+const FAIL: Finding = Finding { verdict: Verdict::Nok, ..PASS };
 
 struct TestStation {
     machine: Machine,
@@ -140,7 +140,7 @@ fn only_a_complete_and_sure_pass_is_ok() {
     for (finding, expected) in [
         (PASS, Outcome::Ok),
         (Finding { truncated: true, unsure: true, ..FAIL }, Outcome::Nok),
-        (Finding { verdict: None, ..PASS }, Outcome::Error(ErrorCode::NoVerdict)),
+        (Finding { verdict: Verdict::None, ..PASS }, Outcome::Error(ErrorCode::NoVerdict)),
         (Finding { truncated: true, ..PASS }, Outcome::Error(ErrorCode::Truncated)),
         (Finding { unsure: true, ..PASS }, Outcome::Error(ErrorCode::Unsure)),
     ] {

@@ -5,8 +5,10 @@ use std::{
     time::Duration,
 };
 
+use lineside_wire::TriggerKind;
+
 use super::{InvalidStation, MILLISECOND, MINUTE, check, check_time};
-use crate::modbus::REGISTERS;
+use crate::registers::REGISTERS;
 
 /// Most addresses in `allow`.
 const ALLOWED_MAX: usize = 64;
@@ -70,10 +72,10 @@ impl TriggerConfig {
     /// The value of the key `kind`.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::Call {} => "call",
-            Self::Timer { .. } => "timer",
-            Self::ModbusServer(_) => "modbus-server",
-            Self::ModbusClient(_) => "modbus-client",
+            Self::Call {} => TriggerKind::CALL.name,
+            Self::Timer { .. } => TriggerKind::TIMER.name,
+            Self::ModbusServer(_) => TriggerKind::MODBUS_SERVER.name,
+            Self::ModbusClient(_) => TriggerKind::MODBUS_CLIENT.name,
         }
     }
 

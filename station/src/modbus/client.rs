@@ -13,13 +13,11 @@ use tokio_modbus::{
 
 use lineside_station_machine::{Input, Outcome, PlcSignals, StationSignals};
 
-use super::{
-    Link,
-    registers::{self, PLC_REGISTERS, STATION_OFFSET},
-};
+use super::Link;
 use crate::{
     config::{ModbusClientConfig, RegisterTable},
     driver,
+    registers::{self, PLC_REGISTERS, STATION_OFFSET},
 };
 
 /// The pause before the next connection.

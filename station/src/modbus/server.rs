@@ -16,16 +16,18 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
-use tracing::Instrument;
 
 use lineside_station_machine::{Input, PlcSignals};
+use tracing::Instrument;
 
 use super::{
     Link,
     frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation},
+};
+use crate::{
+    config::ModbusServerConfig,
     registers::{self, PLC_REGISTERS, PlcRegisters, REGISTERS, STATION_OFFSET},
 };
-use crate::config::ModbusServerConfig;
 
 /// Open connections. One more closes the one that was silent longest, which a pulled cable may have left behind.
 const CONNECTIONS_MAX: usize = 8;

@@ -11,9 +11,10 @@ use tokio::{
 };
 
 use lineside_station::{
-    BoxFuture, CameraConfig, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
+    BoxFuture, CameraConfig, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
     Station, StationConfig, StationHandle, Status, TriggerConfig,
 };
+use lineside_wire::summary::Prediction;
 
 /// Longest wait for any state, and the deadline of tests that are not about deadlines.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
@@ -32,7 +33,7 @@ pub(crate) struct TestStation {
 /// A request that waits for the test's response.
 pub(crate) struct Inference {
     pub(crate) request: InspectRequest,
-    pub(crate) response: oneshot::Sender<Result<Prediction, InspectError>>,
+    pub(crate) response: oneshot::Sender<Result<ModelResponse, InspectError>>,
 }
 
 impl TestStation {
@@ -80,7 +81,11 @@ impl TestStation {
 
 impl Inference {
     pub(crate) fn respond(self, json: &'static str) {
-        drop(self.response.send(Ok(Prediction { model_version: Some("3".to_owned()), json: json.into() })));
+        let prediction =
+            Prediction::parse(json.into()).map_err(|error| InspectError::Failed(error.to_string()));
+        let response =
+            prediction.map(|prediction| ModelResponse { model_version: Some("3".to_owned()), prediction });
+        drop(self.response.send(response));
     }
 }
 
@@ -96,7 +101,7 @@ pub(crate) async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
 struct Forward<T>(mpsc::Sender<T>);
 
 impl Inspector for Forward<Inference> {
-    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<Prediction, InspectError>> {
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>> {
         let (response, wait) = oneshot::channel();
         drop(self.0.try_send(Inference { request, response }));
         Box::pin(async { wait.await.unwrap_or(Err(InspectError::Failed("the test is over".to_owned()))) })

@@ -3,14 +3,11 @@
 use std::{
     io::{BufRead as _, BufReader},
     net::SocketAddr,
-    path::PathBuf,
     process::{Child, Command, Stdio},
 };
 
 use anyhow::{Context as _, bail};
-use clap::{Args, ValueEnum};
-
-use crate::{gateway, rpc, start};
+use clap::ValueEnum;
 
 /// A server of one measured system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -20,42 +17,6 @@ pub(crate) enum System {
     Udp,
     Echo,
     Bare,
-}
-
-/// What a server process is told.
-#[derive(Debug, Args)]
-pub(crate) struct ServeArgs {
-    #[arg(value_enum)]
-    system: System,
-    /// The identity it serves with.
-    #[arg(long)]
-    identity: Option<PathBuf>,
-    /// Bytes of an answer.
-    #[arg(long, default_value_t = 100)]
-    answer: usize,
-    /// The ONNX Runtime library, and a model, of the bare process.
-    #[arg(long)]
-    library: Option<PathBuf>,
-    /// See `library`.
-    #[arg(long)]
-    model: Option<PathBuf>,
-    /// Where the echo listens.
-    #[arg(long, default_value = "127.0.0.1:0")]
-    listen: SocketAddr,
-}
-
-/// Serves until stdin ends.
-pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<()> {
-    let identity = || args.identity.as_deref().context("--identity is needed");
-    match args.system {
-        System::Lineside => rpc::lineside::serve(identity()?, args.answer),
-        System::Tonic => rpc::tonic::serve(identity()?, args.answer),
-        System::Udp => rpc::udp::serve(args.answer),
-        System::Echo => {
-            gateway::echo::serve(identity()?, args.library.as_deref(), args.model.as_deref(), args.listen)
-        }
-        System::Bare => start::bare::serve(args.library.as_deref(), args.model.as_deref()),
-    }
 }
 
 /// Tells the benchmark where this process listens.

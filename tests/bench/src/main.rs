@@ -35,6 +35,7 @@ mod json;
 mod latency;
 mod member;
 mod rpc;
+mod serve_child;
 mod start;
 mod station;
 mod table;
@@ -42,6 +43,8 @@ mod table;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+use serve_child::{ServeArgs, serve};
 
 #[derive(Parser)]
 #[command(name = "lineside-bench", about = "Measurements against peers, as ratios")]
@@ -78,7 +81,7 @@ enum What {
     Station(station::Args),
     /// A server of one of the measured systems, in a process of its own
     #[command(hide = true)]
-    Serve(children::ServeArgs),
+    Serve(ServeArgs),
 }
 
 /// The allocator of the product, for every system that is measured.
@@ -99,7 +102,7 @@ fn main() -> ExitCode {
         What::Json(args) => json::run(&args),
         What::Start(args) => start::run(&args),
         What::Station(args) => station::run(&args),
-        What::Serve(args) => children::serve(&args),
+        What::Serve(args) => serve(&args),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -7,7 +7,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
 };
 use lineside_certs::{
-    CertificateRequest, CertificateSummary, PeerIdentity, Token, Trust, Verdict, enrolled_from_pem,
+    CertificateRequest, CertificateSummary, PeerIdentity, Token, Trust, TrustDecision, enrolled_from_pem,
     enrolled_to_pem, key_of_request, peer_identity, request_from_pem,
 };
 use lineside_wire::{
@@ -130,7 +130,7 @@ fn signed_again(document: &[u8], list: TrustList) {
     assert_eq!((trust.cluster(), trust.stamp().number), (list.cluster, list.number));
     assert_eq!(trust.issuing(), list.issuing);
     for node in list.revoked_nodes.iter().take(3) {
-        assert_eq!(trust.judge(&peer(&list, *node)), Verdict::Revoked, "{node}");
+        assert_eq!(trust.judge(&peer(&list, *node)), TrustDecision::Revoked, "{node}");
     }
     let Some(number) = list.number.checked_add(1) else { return };
     let next = TrustList { number, ..list };

@@ -10,11 +10,11 @@
 //! ```
 
 mod ledger;
+mod network;
 mod node;
 mod plan;
 mod planted;
 mod port;
-mod sky;
 mod wires;
 mod world;
 

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::{node::Manner, sky::Faults};
+use super::{network::Faults, node::Manner};
 
 /// Something that goes wrong for a while.
 #[derive(Clone, Debug)]
 pub(crate) enum Trouble {
     /// The whole network loses, doubles and reorders packets.
-    Weather(Faults),
+    LinkFaults(Faults),
     /// Two parts cannot reach each other.
     Parted(BTreeSet<u8>),
     /// Packets of one direction between two members are lost.
@@ -38,7 +38,7 @@ impl Trouble {
             Self::Pause(n) | Self::Crash(n) | Self::Amnesia(n) | Self::Manner(n, _) | Self::Drain(n) => {
                 Some(*n)
             }
-            Self::Weather(_)
+            Self::LinkFaults(_)
             | Self::Parted(_)
             | Self::OneWay { .. }
             | Self::Slander { .. }
@@ -159,7 +159,7 @@ impl Plan {
         let any = |rng: &mut StdRng| rng.random_range(1..=members);
         let node = |rng: &mut StdRng| rng.random_range(1..=nodes);
         match rng.random_range(0..22) {
-            0..3 => Trouble::Weather(Faults {
+            0..3 => Trouble::LinkFaults(Faults {
                 lost: *[0.01, 0.05, 0.2].choose(rng).expect("some"),
                 doubled: rng.random_range(0.0..0.2),
                 late: rng.random_range(0.0..0.3),

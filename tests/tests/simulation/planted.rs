@@ -43,13 +43,13 @@ fn found(spells: &[(u64, u64, Trouble)], defect: Defect, rule: &str) {
     assert!(what.contains(rule), "found as: {what}");
 }
 
-fn weather(lost: f64, doubled: f64) -> Trouble {
-    Trouble::Weather(super::sky::Faults { lost, doubled, late: 0.0 })
+fn link_faults(lost: f64, doubled: f64) -> Trouble {
+    Trouble::LinkFaults(super::network::Faults { lost, doubled, late: 0.0 })
 }
 
 #[test]
 fn a_transport_that_runs_a_call_twice_is_found() {
-    found(&[(0, 6_000, weather(0.1, 0.5))], Defect::RunsTwice, "ran ");
+    found(&[(0, 6_000, link_faults(0.1, 0.5))], Defect::RunsTwice, "ran ");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_call_that_ends_late_or_is_tried_too_often_or_runs_twice_breaks_a_rule() {
 fn a_story_of_everything_at_once_holds() {
     let half = BTreeSet::from([1, 4]);
     let spells = [
-        (0, 7_500, weather(0.02, 0.1)),
+        (0, 7_500, link_faults(0.02, 0.1)),
         (500, 2_500, Trouble::Parted(half)),
         (1_000, 4_000, Trouble::Pause(2)),
         (3_000, 6_000, Trouble::Manner(3, Manner::Hangs)),

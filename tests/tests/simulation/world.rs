@@ -21,7 +21,7 @@ use lineside_client::{
 };
 use lineside_discovery::{
     ClusterView, Pace,
-    simulation::{Floor, node, state_of},
+    simulation::{TestCluster, node, state_of},
 };
 use lineside_wire::{MemberRow, MemberState, MembersResult, ModelState, NodeId, Role, testing};
 use rand::{SeedableRng, rngs::StdRng};
@@ -32,10 +32,10 @@ use tokio::{
 
 use super::{
     ledger::{Broken, Record, check_budget},
+    network::{Air, SimulatedNetwork},
     node::Node,
     plan::{Defect, FORMING, Plan},
     port::{Answer, Mailbox, Port},
-    sky::{Air, Sky},
     wires::{Packet, Wires},
 };
 
@@ -162,8 +162,8 @@ pub(crate) struct World {
     start: Instant,
     now: Instant,
     phase: Phase,
-    floor: Floor<Air>,
-    sky: Rc<RefCell<Sky>>,
+    cluster: TestCluster<Air>,
+    network: Rc<RefCell<SimulatedNetwork>>,
     nodes: BTreeMap<u8, Node>,
     gateways: BTreeMap<u8, Gateway>,
     wires: Wires,
@@ -198,9 +198,9 @@ impl World {
     pub(crate) fn new(plan: Plan, traced: bool) -> Self {
         let now = Instant::now();
         let seed = plan.seed;
-        let sky = Rc::new(RefCell::new(Sky::new(seed ^ 0x5ca1_ab1e)));
+        let network = Rc::new(RefCell::new(SimulatedNetwork::new(seed ^ 0x5ca1_ab1e)));
         let pace = if plan.fast { Pace::FAST } else { Pace::LAN };
-        let floor = Floor::with_weather(seed, pace, Air(Rc::clone(&sky)), now);
+        let cluster = TestCluster::with_link_faults(seed, pace, Air(Rc::clone(&network)), now);
         let machines = plan.nodes.iter().zip(1_u8..);
         let nodes = machines.map(|(machine, n)| (n, Node::new(machine.slots, machine.run, now))).collect();
         let mut world = Self {
@@ -208,8 +208,8 @@ impl World {
             start: now,
             now,
             phase: Phase::Troubled,
-            floor,
-            sky,
+            cluster,
+            network,
             nodes,
             gateways: BTreeMap::new(),
             wires: Wires::default(),
@@ -236,9 +236,9 @@ impl World {
             plan,
         };
         for n in 1..=world.plan.members() {
-            world.floor.start_with(n, world.first_state(n), &[]);
+            world.cluster.start_with(n, world.first_state(n), &[]);
             if n != 1 {
-                world.floor.greet(n, 1);
+                world.cluster.greet(n, 1);
             }
             if !world.plan.is_node(n) {
                 world.start_gateway(n);
@@ -338,7 +338,7 @@ impl World {
         while self.broken.is_none() && !(self.phase == Phase::Ending && self.open.is_empty()) {
             self.turn();
             let agenda = self.agenda.peek().map(|Reverse(entry)| entry.0);
-            let next = agenda.into_iter().chain(self.floor.next_wake()).min();
+            let next = agenda.into_iter().chain(self.cluster.next_wake()).min();
             let next = next.unwrap_or(self.now + LOOK_EVERY);
             let mailbox = Arc::clone(&self.mailbox);
             tokio::select! {
@@ -370,7 +370,7 @@ impl World {
         {
             self.happens(happening);
         }
-        self.floor.advance(self.now);
+        self.cluster.advance(self.now);
         self.follow_views();
     }
 
@@ -405,7 +405,7 @@ impl World {
     fn follow_views(&mut self) {
         let now = self.now;
         for (n, gateway) in &mut self.gateways {
-            let view = self.floor.view(*n);
+            let view = self.cluster.view(*n);
             if gateway.view.as_ref().is_some_and(|known| Arc::ptr_eq(known, view)) {
                 continue;
             }

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use lineside_tests::{Addends, Floor, Http, PATIENCE, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, PATIENCE, Plan, TestCluster, add_by_http, eventually};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -14,9 +14,9 @@ const BURST: u32 = 10;
 const FLOOD: Duration = Duration::from_secs(5);
 
 /// Waits until the status, which stays healthy, has warnings about rate limits that all hold this text, or none.
-async fn warns(floor: &Floor, text: Option<&str>) {
+async fn warns(cluster: &TestCluster, text: Option<&str>) {
     eventually(&format!("the warning {text:?}"), PATIENCE, async || {
-        let ended = floor.lineside("east", &["status", "-o", "json"]).await;
+        let ended = cluster.lineside("east", &["status", "-o", "json"]).await;
         let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr.clone())?;
         let all = status["diagnostics"].as_array().unwrap();
         let found: Vec<_> = all.iter().filter(|one| one["about"] == "rate_limits").collect();
@@ -56,22 +56,22 @@ async fn flood(gateways: &mut [Http], client: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn three_gateways_admit_the_limit_once_and_one_that_takes_no_part_is_a_warning() {
-    let mut floor = Floor::empty(&["add"]).await;
-    let file = floor.path("west.toml");
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let file = cluster.path("west.toml");
     fs::write(&file, "").unwrap();
     let [east, north, west] = GATEWAYS
         .map(|name| Plan::gateway(name).set("gateway.rate_per_second", RATE).set("gateway.burst", BURST));
     let [east, north] = [east, north].map(|plan| plan.set("gateway.cluster_limits", true));
     let west = west.flag("--config").flag(file.to_str().unwrap());
-    floor.start_all([east, north, west, Plan::node("press")]).await;
-    warns(&floor, Some("west has gateway.cluster_limits off")).await;
+    cluster.start_all([east, north, west, Plan::node("press")]).await;
+    warns(&cluster, Some("west has gateway.cluster_limits off")).await;
 
     fs::write(&file, "[gateway]\ncluster_limits = true\n").unwrap();
-    floor.member("west").reload();
-    warns(&floor, None).await;
+    cluster.member("west").reload();
+    warns(&cluster, None).await;
 
     // The pause begins after the response, so this client is within its limit however slow the machine is.
-    let mut gateways = GATEWAYS.map(|name| floor.http(name));
+    let mut gateways = GATEWAYS.map(|name| cluster.http(name));
     for request in 0..30 {
         assert!(is_admitted(&mut gateways[request % 3], "steady").await, "request {request}");
         sleep(Duration::from_secs(1) / RATE).await;
@@ -87,6 +87,6 @@ async fn three_gateways_admit_the_limit_once_and_one_that_takes_no_part_is_a_war
     .await;
 
     fs::write(&file, "").unwrap();
-    floor.member("west").reload();
-    warns(&floor, Some("west has gateway.cluster_limits off")).await;
+    cluster.member("west").reload();
+    warns(&cluster, Some("west has gateway.cluster_limits off")).await;
 }

@@ -2,24 +2,24 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use lineside_tests::{Floor, PATIENCE, Plan, eventually, released};
+use lineside_tests::{PATIENCE, Plan, TestCluster, eventually, released};
 use serde_json::Value;
 
 /// How long a machine may take to copy, try and load small models on busy cores.
 const COPIED_WITHIN: Duration = Duration::from_secs(120);
 
 /// A node that shares its models, with a repository of its own in which there is nothing yet.
-pub(crate) fn empty(floor: &Floor, name: &str) -> Plan {
-    let models = floor.path(&format!("{name}-own"));
+pub(crate) fn empty(cluster: &TestCluster, name: &str) -> Plan {
+    let models = cluster.path(&format!("{name}-own"));
     fs::create_dir_all(&models).unwrap();
     Plan::up(name).set("node.share", true).set("node.models", models.display())
 }
 
 /// Waits until a machine serves exactly these versions of a model by itself.
-pub(crate) async fn serves(floor: &Floor, name: &str, model: &str, versions: &[u64]) {
-    let node = floor.member(name).node();
+pub(crate) async fn serves(cluster: &TestCluster, name: &str, model: &str, versions: &[u64]) {
+    let node = cluster.member(name).node();
     eventually(&format!("{name} serves {model} {versions:?}"), COPIED_WITHIN, async || {
-        let rows = floor.seen_by(name).await?.members;
+        let rows = cluster.seen_by(name).await?.members;
         let own = rows.into_iter().find(|row| row.node == node).and_then(|row| row.member);
         let models = own.ok_or("it says nothing of itself")?.models;
         let of_model =
@@ -32,94 +32,95 @@ pub(crate) async fn serves(floor: &Floor, name: &str, model: &str, versions: &[u
 
 #[tokio::test]
 async fn a_machine_that_joins_with_nothing_serves_what_the_others_have() {
-    let mut floor = Floor::empty(&["add", "color"]).await;
-    floor.start(Plan::up("press").set("node.share", true)).await;
-    let weld = empty(&floor, "weld");
-    floor.start(weld).await;
+    let mut cluster = TestCluster::empty(&["add", "color"]).await;
+    cluster.start(Plan::up("press").set("node.share", true)).await;
+    let weld = empty(&cluster, "weld");
+    cluster.start(weld).await;
     for model in ["add", "color"] {
-        serves(&floor, "weld", model, &[1]).await;
+        serves(&cluster, "weld", model, &[1]).await;
     }
-    let own = fs::read_dir(floor.path("weld-own")).unwrap().count();
+    let own = fs::read_dir(cluster.path("weld-own")).unwrap().count();
     assert_eq!(own, 0, "the repository of the person who looks after it is as it was");
 
     // What was copied outlives the machine that it came from, and a restart.
-    floor.member_mut("press").kill();
-    floor.member("weld").terminate();
-    floor.member_mut("weld").ended(PATIENCE).await;
-    floor.restart_as("weld", |plan| plan).await;
-    serves(&floor, "weld", "add", &[1]).await;
-    serves(&floor, "weld", "color", &[1]).await;
+    cluster.member_mut("press").kill();
+    cluster.member("weld").terminate();
+    cluster.member_mut("weld").ended(PATIENCE).await;
+    cluster.restart_as("weld", |plan| plan).await;
+    serves(&cluster, "weld", "add", &[1]).await;
+    serves(&cluster, "weld", "color", &[1]).await;
 }
 
 #[tokio::test]
 async fn a_model_is_pushed_to_one_machine_and_removed_from_all() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     for name in ["press", "weld"] {
-        let plan = empty(&floor, name);
-        floor.start(plan).await;
+        let plan = empty(&cluster, name);
+        cluster.start(plan).await;
     }
-    let file = floor.models().join("add/1/model.onnx");
-    let push = async |floor: &Floor, file: &Path| {
+    let file = cluster.models().join("add/1/model.onnx");
+    let push = async |cluster: &TestCluster, file: &Path| {
         let file = file.display().to_string();
-        let pushed = floor.lineside("press", &["models", "push", &file, "--name", "sum", "-o", "json"]).await;
+        let pushed =
+            cluster.lineside("press", &["models", "push", &file, "--name", "sum", "-o", "json"]).await;
         assert_eq!(pushed.code, Some(0), "{pushed:?}");
         serde_json::from_str::<Value>(&pushed.stdout).unwrap()["version"].as_str().unwrap().to_owned()
     };
-    assert_eq!(push(&floor, &file).await, "1");
-    assert_eq!(push(&floor, &file).await, "1", "the same once more is the same version");
-    serves(&floor, "weld", "sum", &[1]).await;
+    assert_eq!(push(&cluster, &file).await, "1");
+    assert_eq!(push(&cluster, &file).await, "1", "the same once more is the same version");
+    serves(&cluster, "weld", "sum", &[1]).await;
 
     let other = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/test/slow-add/1/model.onnx");
-    assert_eq!(push(&floor, &other).await, "2");
-    serves(&floor, "weld", "sum", &[2]).await;
-    let copies = floor.lineside("weld", &["models", "copies", "sum"]).await;
+    assert_eq!(push(&cluster, &other).await, "2");
+    serves(&cluster, "weld", "sum", &[2]).await;
+    let copies = cluster.lineside("weld", &["models", "copies", "sum"]).await;
     assert!(copies.stdout.lines().count() == 3 && copies.stdout.contains("press"), "{copies:?}");
 
-    let removed = floor.lineside("weld", &["models", "rm", "sum", "--version", "2"]).await;
+    let removed = cluster.lineside("weld", &["models", "rm", "sum", "--version", "2"]).await;
     assert_eq!(removed.code, Some(0), "{removed:?}");
     for name in ["press", "weld"] {
-        serves(&floor, name, "sum", &[1]).await;
+        serves(&cluster, name, "sum", &[1]).await;
     }
-    let unknown = floor.lineside("weld", &["models", "rm", "nothing"]).await;
+    let unknown = cluster.lineside("weld", &["models", "rm", "nothing"]).await;
     unknown.assert_failed(1, &["no member with model distribution has nothing"]);
 }
 
 #[tokio::test]
 async fn what_a_person_put_somewhere_stays_there_when_its_model_is_removed() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start(Plan::up("press").set("node.share", true)).await;
-    let weld = empty(&floor, "weld");
-    floor.start(weld).await;
-    serves(&floor, "weld", "add", &[1]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::up("press").set("node.share", true)).await;
+    let weld = empty(&cluster, "weld");
+    cluster.start(weld).await;
+    serves(&cluster, "weld", "add", &[1]).await;
 
-    let removed = floor.lineside("weld", &["models", "rm", "add"]).await;
+    let removed = cluster.lineside("weld", &["models", "rm", "add"]).await;
     assert_eq!(removed.code, Some(0), "{removed:?}");
     for name in ["press", "weld"] {
-        serves(&floor, name, "add", &[]).await;
+        serves(&cluster, name, "add", &[]).await;
     }
-    assert!(floor.models().join("add/1/model.onnx").is_file());
-    let listed = floor.lineside("press", &["models"]).await;
+    assert!(cluster.models().join("add/1/model.onnx").is_file());
+    let listed = cluster.lineside("press", &["models"]).await;
     assert!(listed.stdout.contains("lineside models restore add --version 1"), "{listed:?}");
 
-    let restored = floor.lineside("weld", &["models", "restore", "add"]).await;
+    let restored = cluster.lineside("weld", &["models", "restore", "add"]).await;
     assert_eq!(restored.code, Some(0), "{restored:?}");
     for name in ["press", "weld"] {
-        serves(&floor, name, "add", &[1]).await;
+        serves(&cluster, name, "add", &[1]).await;
     }
 }
 
 #[tokio::test]
 async fn a_model_comes_by_http_and_is_refused_under_a_version_that_is_taken() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     for name in ["press", "weld"] {
-        let plan = empty(&floor, name).set("gateway.model_control", "open");
-        floor.start(plan).await;
+        let plan = empty(&cluster, name).set("gateway.model_control", "open");
+        cluster.start(plan).await;
     }
-    let add = fs::read(floor.models().join("add/1/model.onnx")).unwrap();
-    let mut http = floor.http("press");
+    let add = fs::read(cluster.models().join("add/1/model.onnx")).unwrap();
+    let mut http = cluster.http("press");
     let taken = http.put("/v2/repository/models/sum", &add).await.unwrap();
     assert_eq!((taken.status, &taken.json()["version"]), (201, &Value::from("1")), "{}", taken.text());
-    serves(&floor, "weld", "sum", &[1]).await;
+    serves(&cluster, "weld", "sum", &[1]).await;
 
     let other = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/test/slow-add/1/model.onnx");
     let other = fs::read(other).unwrap();
@@ -135,32 +136,32 @@ async fn a_model_comes_by_http_and_is_refused_under_a_version_that_is_taken() {
 
 #[tokio::test]
 async fn a_language_model_of_llama_cpp_is_pushed_to_one_machine_and_writes_on_all() {
-    let mut floor = Floor::empty(&["spell"]).await;
+    let mut cluster = TestCluster::empty(&["spell"]).await;
     for name in ["press", "weld"] {
-        let plan = empty(&floor, name).set("gateway.model_control", "open");
-        floor.start(plan).await;
+        let plan = empty(&cluster, name).set("gateway.model_control", "open");
+        cluster.start(plan).await;
     }
-    let file = floor.models().join("spell/spell.gguf");
-    let mut http = floor.http("press");
+    let file = cluster.models().join("spell/spell.gguf");
+    let mut http = cluster.http("press");
     let taken = http.put("/v2/repository/models/letters", &fs::read(&file).unwrap()).await.unwrap();
     assert_eq!(taken.status, 201, "{}", taken.text());
     // As the cache of another program names it.
-    let cached = floor.path("sha256-4f6e");
+    let cached = cluster.path("sha256-4f6e");
     fs::copy(&file, &cached).unwrap();
     let cached = cached.display().to_string();
-    let pushed = floor.lineside("weld", &["models", "push", &cached, "--name", "again"]).await;
+    let pushed = cluster.lineside("weld", &["models", "push", &cached, "--name", "again"]).await;
     assert_eq!(pushed.code, Some(0), "{pushed:?}");
     for model in ["letters", "again"] {
         for name in ["press", "weld"] {
-            serves(&floor, name, model, &[1]).await;
+            serves(&cluster, name, model, &[1]).await;
         }
-        let told = floor.lineside("press", &["run", model, "--raw", "wx"]).await;
+        let told = cluster.lineside("press", &["run", model, "--raw", "wx"]).await;
         assert_eq!(told.stdout, "yz\n", "{told:?}");
     }
 
-    let here = floor.path("pulled");
+    let here = cluster.path("pulled");
     let to = here.display().to_string();
-    let pulled = floor.lineside("press", &["models", "pull", "again", "--to", &to]).await;
+    let pulled = cluster.lineside("press", &["models", "pull", "again", "--to", &to]).await;
     assert_eq!(pulled.code, Some(0), "{pulled:?}");
     let written = fs::read_dir(here.join("again/1")).unwrap().next().unwrap().unwrap().path();
     assert!(fs::read(&written).unwrap() == fs::read(&file).unwrap(), "{}", written.display());
@@ -173,23 +174,23 @@ async fn a_language_model_of_llama_cpp_is_pushed_to_one_machine_and_writes_on_al
 #[tokio::test]
 async fn a_member_of_an_earlier_release_goes_on_among_those_that_copy() {
     let Some(release) = released() else { return };
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start(Plan::up("press").run_by(Some(release))).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::up("press").run_by(Some(release))).await;
     for name in ["weld", "paint"] {
-        let plan = empty(&floor, name);
-        floor.start(plan).await;
+        let plan = empty(&cluster, name);
+        cluster.start(plan).await;
     }
-    floor
+    cluster
         .sees("weld", "press", "serves add", |row| {
             row.member.as_ref().is_some_and(|member| member.models.iter().any(|model| model.slots > 0))
         })
         .await;
-    let file = floor.models().join("add").display().to_string();
-    let pushed = floor.lineside("weld", &["models", "push", &file, "-o", "json"]).await;
+    let file = cluster.models().join("add").display().to_string();
+    let pushed = cluster.lineside("weld", &["models", "push", &file, "-o", "json"]).await;
     assert!(pushed.stdout.contains("\"version\": \"2\""), "the first one is that of press: {pushed:?}");
-    serves(&floor, "paint", "add", &[2]).await;
-    serves(&floor, "press", "add", &[1]).await;
-    let mut http = floor.http("press");
+    serves(&cluster, "paint", "add", &[2]).await;
+    serves(&cluster, "press", "add", &[1]).await;
+    let mut http = cluster.http("press");
     eventually("the gateway of press knows both", PATIENCE, async || {
         let model = http.get("/v2/models/add").await.map_err(|error| error.to_string())?;
         if model.text().contains("[\"1\",\"2\"]") { Ok(()) } else { Err(model.text()) }
@@ -198,8 +199,8 @@ async fn a_member_of_an_earlier_release_goes_on_among_those_that_copy() {
 }
 
 /// What a machine tells of its copies, as another one sees it.
-async fn tells(floor: &Floor, name: &str, text: &str) {
-    floor
+async fn tells(cluster: &TestCluster, name: &str, text: &str) {
+    cluster
         .sees("press", name, &format!("tells {text:?}"), |row| {
             let problems = row.member.as_ref().map(|member| &member.problems);
             problems.and_then(|problems| problems.get("copies")).is_some_and(|problem| problem.contains(text))
@@ -209,24 +210,24 @@ async fn tells(floor: &Floor, name: &str, text: &str) {
 
 #[tokio::test]
 async fn a_full_disk_is_told_and_the_model_comes_when_there_is_room() {
-    let mut floor = Floor::empty(&["add"]).await;
-    let weld = empty(&floor, "weld").bears_full_disk();
-    floor.start(weld).await;
-    floor.member("weld").fill_disk(true);
-    floor.start(Plan::up("press").set("node.share", true)).await;
-    tells(&floor, "weld", "add version 1 cannot be replicated here").await;
-    floor.member("weld").fill_disk(false);
-    serves(&floor, "weld", "add", &[1]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let weld = empty(&cluster, "weld").bears_full_disk();
+    cluster.start(weld).await;
+    cluster.member("weld").fill_disk(true);
+    cluster.start(Plan::up("press").set("node.share", true)).await;
+    tells(&cluster, "weld", "add version 1 cannot be replicated here").await;
+    cluster.member("weld").fill_disk(false);
+    serves(&cluster, "weld", "add", &[1]).await;
 }
 
 #[tokio::test]
 async fn two_files_under_one_version_serve_where_they_lie_and_are_told() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start(Plan::up("press").set("node.share", true)).await;
-    serves(&floor, "press", "add", &[1]).await;
-    floor.start(Plan::up("weld").set("node.share", true).serving("slow-add", "add")).await;
-    tells(&floor, "weld", "add version 1 differs here from the file that came from press").await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::up("press").set("node.share", true)).await;
+    serves(&cluster, "press", "add", &[1]).await;
+    cluster.start(Plan::up("weld").set("node.share", true).serving("slow-add", "add")).await;
+    tells(&cluster, "weld", "add version 1 differs here from the file that came from press").await;
     for name in ["press", "weld"] {
-        serves(&floor, name, "add", &[1]).await;
+        serves(&cluster, name, "add", &[1]).await;
     }
 }

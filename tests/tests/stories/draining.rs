@@ -11,7 +11,7 @@ use std::{
 
 use lineside_certs::{AUTHORITY_DIRECTORY, Identity};
 use lineside_client::Client;
-use lineside_tests::{Addends, Floor, Http, Load, PATIENCE, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Load, PATIENCE, Plan, TestCluster, add_by_http, eventually};
 use lineside_wire::{MemberRow, NodeId, Role};
 use tokio::{net::UnixDatagram, task::JoinSet, time::timeout};
 
@@ -89,23 +89,24 @@ async fn ask(http: &mut Http, addends: Addends) -> Result<(), String> {
 
 #[tokio::test]
 async fn every_node_and_every_gateway_is_restarted_under_load_and_no_request_fails() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let nodes = ["press", "weld"];
-    floor.start_all(nodes.map(Plan::node).into_iter().chain(["gateway", "gate"].map(Plan::gateway))).await;
-    let client = floor.client(&["gateway", "gate"]).await;
-    let quic = Load::of_adds(floor.member("gateway").http_address(), 0, &client, 3);
-    let http = TwoGateways::open(["gateway", "gate"].map(|gateway| floor.member(gateway).http_address()), 4);
+    cluster.start_all(nodes.map(Plan::node).into_iter().chain(["gateway", "gate"].map(Plan::gateway))).await;
+    let client = cluster.client(&["gateway", "gate"]).await;
+    let quic = Load::of_adds(cluster.member("gateway").http_address(), 0, &client, 3);
+    let http =
+        TwoGateways::open(["gateway", "gate"].map(|gateway| cluster.member(gateway).http_address()), 4);
     for name in ["press", "gateway", "weld", "gate"] {
-        let node = nodes.contains(&name).then(|| floor.member(name).node());
+        let node = nodes.contains(&name).then(|| cluster.member(name).node());
         http.answers(20).await;
         quic.answers(20).await;
         takes_its_part(&quic, node).await;
-        floor.member(name).terminate();
-        let status = floor.member_mut(name).ended(PATIENCE).await;
-        assert_eq!(status.code(), Some(0), "{name}: {}", floor.member(name).log());
+        cluster.member(name).terminate();
+        let status = cluster.member_mut(name).ended(PATIENCE).await;
+        assert_eq!(status.code(), Some(0), "{name}: {}", cluster.member(name).log());
         http.answers(20).await;
-        floor.restart(name).await;
-        floor.formed().await;
+        cluster.restart(name).await;
+        cluster.formed().await;
         takes_its_part(&quic, node).await;
     }
     http.answers(20).await;
@@ -122,41 +123,41 @@ pub(crate) async fn takes_its_part(load: &Load, node: Option<NodeId>) {
 
 #[tokio::test]
 async fn a_machine_is_drained_by_a_command_there_which_waits_until_it_has_left() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let load = floor.load(2, 2).await;
-    load.answers_of(floor.member("weld").node(), 5).await;
+    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let load = cluster.load(2, 2).await;
+    load.answers_of(cluster.member("weld").node(), 5).await;
 
-    let drained = floor.lineside("weld", &["drain"]).await;
+    let drained = cluster.lineside("weld", &["drain"]).await;
     assert_eq!((drained.code, drained.stdout.trim()), (Some(0), "weld has left"), "{}", drained.stderr);
-    assert_eq!(floor.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
-    floor.sees("gateway", "weld", "has left", |row| row.state == "left").await;
-    let log = floor.member("weld").log();
+    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    cluster.sees("gateway", "weld", "has left", |row| row.state == "left").await;
+    let log = cluster.member("weld").log();
     assert!(log.contains("told to leave (member.drain)") && log.contains("node weld"), "who asked: {log}");
 
     load.answers(20).await;
     load.end().await.assert_nothing_lost();
 
     // Press is now the only node: whoever takes it away must mean it.
-    let refused = floor.lineside("press", &["drain", "press"]).await;
+    let refused = cluster.lineside("press", &["drain", "press"]).await;
     refused.assert_failed(1, &["add version 1", "--force"]);
-    let drained = floor.lineside("press", &["drain", "--force", "--no-wait"]).await;
+    let drained = cluster.lineside("press", &["drain", "--force", "--no-wait"]).await;
     assert_eq!(drained.code, Some(0), "{}", drained.stderr);
-    assert_eq!(floor.member_mut("press").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("press").ended(PATIENCE).await.code(), Some(0));
 }
 
 #[tokio::test]
 async fn a_cordoned_node_gets_no_new_work_until_it_is_let_back_in_also_after_a_restart() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let load = floor.load(2, 2).await;
-    let weld = floor.member("weld").node();
+    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let load = cluster.load(2, 2).await;
+    let weld = cluster.member("weld").node();
     load.answers_of(weld, 5).await;
 
-    let cordoned = floor.lineside("weld", &["cordon", "weld"]).await;
+    let cordoned = cluster.lineside("weld", &["cordon", "weld"]).await;
     assert_eq!(cordoned.code, Some(0), "{}", cordoned.stderr);
     for watcher in ["gateway", "press"] {
-        floor.sees(watcher, "weld", "is cordoned", is_cordoned).await;
+        cluster.sees(watcher, "weld", "is cordoned", is_cordoned).await;
     }
-    let list = floor.lineside("press", &["members"]).await;
+    let list = cluster.lineside("press", &["members"]).await;
     assert!(
         list.stdout.lines().any(|row| row.contains("weld") && row.contains("cordoned")),
         "{}",
@@ -167,15 +168,15 @@ async fn a_cordoned_node_gets_no_new_work_until_it_is_let_back_in_also_after_a_r
     let after = load.tally().by(weld);
     assert!(after - before <= 4, "only what was on its way already: {before} then {after}");
 
-    floor.member("weld").terminate();
-    assert!(floor.member_mut("weld").ended(PATIENCE).await.success());
-    floor.restart("weld").await;
-    floor.sees("gateway", "weld", "is cordoned still", is_cordoned).await;
+    cluster.member("weld").terminate();
+    assert!(cluster.member_mut("weld").ended(PATIENCE).await.success());
+    cluster.restart("weld").await;
+    cluster.sees("gateway", "weld", "is cordoned still", is_cordoned).await;
     let back = load.tally().by(weld);
     load.answers(60).await;
     assert_eq!(load.tally().by(weld), back);
 
-    let undrained = floor.lineside("weld", &["undrain"]).await;
+    let undrained = cluster.lineside("weld", &["undrain"]).await;
     assert_eq!(undrained.code, Some(0), "{}", undrained.stderr);
     load.answers_of(weld, 5).await;
     load.end().await.assert_nothing_lost();
@@ -183,14 +184,14 @@ async fn a_cordoned_node_gets_no_new_work_until_it_is_let_back_in_also_after_a_r
 
 #[tokio::test]
 async fn the_gateway_beside_a_cordoned_node_goes_on_with_the_others() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::node("press"), Plan::up("weld")]).await;
-    let press = floor.member("press").node();
-    let weld = floor.member("weld").node();
-    let cordoned = floor.lineside("weld", &["cordon"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::up("weld")]).await;
+    let press = cluster.member("press").node();
+    let weld = cluster.member("weld").node();
+    let cordoned = cluster.lineside("weld", &["cordon"]).await;
     assert_eq!(cordoned.code, Some(0), "{}", cordoned.stderr);
-    floor.sees("weld", "weld", "is cordoned", is_cordoned).await;
-    let mut http = floor.http("weld");
+    cluster.sees("weld", "weld", "is cordoned", is_cordoned).await;
+    let mut http = cluster.http("weld");
     assert_eq!(http.get("/readyz").await.unwrap().status, 200);
     let mut refused = 0;
     for number in 0..20_u8 {
@@ -201,24 +202,24 @@ async fn the_gateway_beside_a_cordoned_node_goes_on_with_the_others() {
         assert_eq!(added.node, press);
     }
     assert_eq!(refused, 0);
-    let client = floor.client(&["weld"]).await;
+    let client = cluster.client(&["weld"]).await;
     let addends = Addends::new(2.0, 3.0);
     assert_eq!(lineside_tests::add_by_quic(&client, addends).await.unwrap().node, press);
 }
 
 #[tokio::test]
 async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_machine_may() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let refused = floor.lineside("press", &["cordon", "weld"]).await;
+    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let refused = cluster.lineside("press", &["cordon", "weld"]).await;
     refused.assert_failed(1, &["run this on weld", "certs admin --out DIR"]);
     // The gateway itself asks, past the command's own look.
     let client = Client::connect(
-        Identity::load(&floor.member("gateway").data().join("identity")).unwrap(),
-        [floor.member("press").address()],
+        Identity::load(&cluster.member("gateway").data().join("identity")).unwrap(),
+        [cluster.member("press").address()],
     )
     .await
     .unwrap();
-    let weld = floor.member("weld").node();
+    let weld = cluster.member("weld").node();
     let asked = client.ask_member::<_, lineside_wire::Empty>(
         weld,
         lineside_wire::method::MEMBER_CORDON,
@@ -229,10 +230,10 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
     };
     assert_eq!(fault.code, lineside_wire::FaultCode::PermissionDenied);
     client.close().await;
-    floor.member("weld").logs(PATIENCE, &["an operator's command was rejected", "gateway gateway"]).await;
-    let admin = floor.identity(Role::Admin);
-    let by_admin = Client::connect(admin, [floor.member("press").address()]).await.unwrap();
-    let gateway = floor.member("gateway").node();
+    cluster.member("weld").logs(PATIENCE, &["an operator's command was rejected", "gateway gateway"]).await;
+    let admin = cluster.identity(Role::Admin);
+    let by_admin = Client::connect(admin, [cluster.member("press").address()]).await.unwrap();
+    let gateway = cluster.member("gateway").node();
     let pointless = by_admin.ask_member::<_, lineside_wire::Empty>(
         gateway,
         lineside_wire::method::MEMBER_CORDON,
@@ -241,11 +242,14 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
     assert!(pointless.await.unwrap_err().to_string().contains("runs no models"));
     by_admin.close().await;
 
-    copy_private(&floor.path(AUTHORITY_DIRECTORY), &floor.member("press").data().join(AUTHORITY_DIRECTORY));
-    let drained = floor.lineside("press", &["drain", "weld"]).await;
+    copy_private(
+        &cluster.path(AUTHORITY_DIRECTORY),
+        &cluster.member("press").data().join(AUTHORITY_DIRECTORY),
+    );
+    let drained = cluster.lineside("press", &["drain", "weld"]).await;
     assert_eq!((drained.code, drained.stdout.trim()), (Some(0), "weld has left"), "{}", drained.stderr);
-    assert_eq!(floor.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
-    assert!(floor.member("weld").log().contains("admin "), "by an admin made for it");
+    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    assert!(cluster.member("weld").log().contains("admin "), "by an admin made for it");
 }
 
 /// Copies a directory as the person at the machine would, for its owner alone.
@@ -260,35 +264,35 @@ pub(crate) fn copy_private(from: &std::path::Path, to: &std::path::Path) {
 
 #[tokio::test]
 async fn a_second_order_ends_a_member_at_once_and_its_calls_are_done_elsewhere() {
-    let mut floor = Floor::empty(&["slow-add"]).await;
-    floor.start_all(["press", "weld"].map(Plan::node).into_iter().chain([Plan::gateway("gateway")])).await;
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 2, Duration::from_millis(400));
-    floor.sees("gateway", "weld", "is busy", is_busy).await;
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    cluster.start_all(["press", "weld"].map(Plan::node).into_iter().chain([Plan::gateway("gateway")])).await;
+    let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 2, Duration::from_millis(400));
+    cluster.sees("gateway", "weld", "is busy", is_busy).await;
     // The first signal after an order by a call is no second one.
-    let told = floor.lineside("weld", &["drain", "--no-wait"]).await;
+    let told = cluster.lineside("weld", &["drain", "--no-wait"]).await;
     assert_eq!(told.code, Some(0), "{}", told.stderr);
-    floor.member("weld").logs(PATIENCE, &["draining: running requests finish"]).await;
+    cluster.member("weld").logs(PATIENCE, &["draining: running requests finish"]).await;
     load.answers(2).await;
-    assert_eq!(floor.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
 
-    floor.restart("weld").await;
-    floor.formed().await;
+    cluster.restart("weld").await;
+    cluster.formed().await;
     // Held up by a call that is longer than the story waits: only the second order ends it now.
     let endless = Addends::new(1.0, 2.0).slowly(Duration::from_secs(20));
-    let client = floor.client(&["weld"]).await;
+    let client = cluster.client(&["weld"]).await;
     let held = async {
         // It is lost with its node, or done by the other one in the end.
         drop(timeout(PATIENCE, lineside_tests::add_by_quic(&client, endless)).await);
     };
     let ended = async {
-        floor.sees("gateway", "weld", "is busy", is_busy).await;
-        floor.member("weld").terminate();
+        cluster.sees("gateway", "weld", "is busy", is_busy).await;
+        cluster.member("weld").terminate();
         // Two signals in one moment are one. Its log has the words already, of its life before.
         let leaves = |row: &MemberRow| row.member.as_ref().is_some_and(|state| state.draining);
-        floor.sees("gateway", "weld", "is leaving", leaves).await;
-        floor.member("weld").terminate();
-        floor.member("weld").logs(PATIENCE, &["stopped at once"]).await;
-        let status = floor.member_mut("weld").ended(PATIENCE).await;
+        cluster.sees("gateway", "weld", "is leaving", leaves).await;
+        cluster.member("weld").terminate();
+        cluster.member("weld").logs(PATIENCE, &["stopped at once"]).await;
+        let status = cluster.member_mut("weld").ended(PATIENCE).await;
         assert_eq!(status.code(), Some(1));
     };
     tokio::select! {
@@ -300,32 +304,35 @@ async fn a_second_order_ends_a_member_at_once_and_its_calls_are_done_elsewhere()
 
 #[tokio::test]
 async fn a_supervisor_hears_that_a_member_is_ready_lives_reads_its_settings_and_leaves() {
-    let mut floor = Floor::empty(&["add"]).await;
-    let path = floor.path("notify");
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let path = cluster.path("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     let plan = Plan::up("press").env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 1_000_000);
-    floor.start(plan).await;
+    cluster.start(plan).await;
     let mut heard = Vec::new();
     hears(&socket, &mut heard, "READY=1").await;
     hears(&socket, &mut heard, "STATUS=Serving").await;
-    assert!(!floor.lineside("press", &["models"]).await.stdout.contains("LOADING"), "ready is after loading");
+    assert!(
+        !cluster.lineside("press", &["models"]).await.stdout.contains("LOADING"),
+        "ready is after loading"
+    );
     let signs = heard.iter().filter(|line| *line == "WATCHDOG=1").count();
     hears(&socket, &mut heard, "WATCHDOG=1").await;
     hears(&socket, &mut heard, "WATCHDOG=1").await;
     assert!(signs < heard.iter().filter(|line| *line == "WATCHDOG=1").count());
 
-    floor.member("press").reload();
+    cluster.member("press").reload();
     hears(&socket, &mut heard, "RELOADING=1").await;
     assert!(heard.iter().any(|line| line.starts_with("MONOTONIC_USEC=")));
     hears(&socket, &mut heard, "READY=1").await;
-    let cordoned = floor.lineside("press", &["cordon", "--force"]).await;
+    let cordoned = cluster.lineside("press", &["cordon", "--force"]).await;
     assert_eq!(cordoned.code, Some(0), "{}", cordoned.stderr);
     hears(&socket, &mut heard, "STATUS=Cordoned").await;
 
-    floor.member("press").terminate();
+    cluster.member("press").terminate();
     hears(&socket, &mut heard, "STOPPING=1").await;
     assert!(heard.iter().any(|line| line.starts_with("EXTEND_TIMEOUT_USEC=")));
-    assert_eq!(floor.member_mut("press").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("press").ended(PATIENCE).await.code(), Some(0));
 }
 
 /// Listens until a line begins like this; keeps all that it hears.
@@ -347,26 +354,26 @@ async fn hears(socket: &UnixDatagram, heard: &mut Vec<String>, wanted: &str) {
 
 #[tokio::test]
 async fn a_node_that_is_told_to_end_finishes_its_slow_calls_and_has_left() {
-    let mut floor = Floor::empty(&["slow-add"]).await;
-    floor.start_all(["press", "weld"].map(Plan::node).into_iter().chain([Plan::gateway("gateway")])).await;
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 2, Duration::from_millis(300));
-    floor.sees("gateway", "weld", "is busy", is_busy).await;
-    floor.member("weld").terminate();
-    let status = floor.member_mut("weld").ended(PATIENCE).await;
-    assert_eq!(status.code(), Some(0), "{}", floor.member("weld").log());
-    let log = floor.member("weld").log();
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    cluster.start_all(["press", "weld"].map(Plan::node).into_iter().chain([Plan::gateway("gateway")])).await;
+    let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 2, Duration::from_millis(300));
+    cluster.sees("gateway", "weld", "is busy", is_busy).await;
+    cluster.member("weld").terminate();
+    let status = cluster.member_mut("weld").ended(PATIENCE).await;
+    assert_eq!(status.code(), Some(0), "{}", cluster.member("weld").log());
+    let log = cluster.member("weld").log();
     assert!(log.contains("left the cluster") && !log.contains("not all running requests finished"), "{log}");
-    floor.sees("gateway", "weld", "has left", |row| row.state == "left").await;
-    floor.sees("press", "weld", "has left", |row| row.state == "left").await;
+    cluster.sees("gateway", "weld", "has left", |row| row.state == "left").await;
+    cluster.sees("press", "weld", "has left", |row| row.state == "left").await;
     load.answers(4).await;
     load.end().await.assert_nothing_lost();
 }
 
 #[tokio::test]
 async fn a_gateway_tells_check_by_check_whether_it_is_ready() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
-    let mut http = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
+    let mut http = cluster.http("gateway");
     let answer = http.get("/readyz?verbose").await.unwrap();
     assert_eq!(
         (answer.status, answer.text().as_str()),
@@ -376,7 +383,7 @@ async fn a_gateway_tells_check_by_check_whether_it_is_ready() {
              readyz check passed\n"
         )
     );
-    floor.lineside("press", &["cordon", "--force"]).await;
+    cluster.lineside("press", &["cordon", "--force"]).await;
     eventually("nobody takes work", PATIENCE, async || {
         let answer = http.get("/readyz?verbose").await.map_err(|error| error.to_string())?;
         let text = answer.text();

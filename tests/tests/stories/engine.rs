@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use lineside_client::Client;
-use lineside_tests::{Addends, Floor, Http, PATIENCE, PATIENTLY, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
 use lineside_wire::{MemberRow, ModelState};
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::Instant};
@@ -19,14 +19,14 @@ fn watching(name: &str) -> Plan {
 }
 
 /// Puts a file into the models folder as a person does: a new directory, then the file.
-fn put(floor: &Floor, version: u64, bytes: &[u8]) {
-    let directory = floor.models().join("add").join(version.to_string());
+fn put(cluster: &TestCluster, version: u64, bytes: &[u8]) {
+    let directory = cluster.models().join("add").join(version.to_string());
     fs::create_dir(&directory).unwrap();
     fs::write(directory.join("model.onnx"), bytes).unwrap();
 }
 
-fn the_model(floor: &Floor) -> Vec<u8> {
-    fs::read(floor.models().join("add/1/model.onnx")).unwrap()
+fn the_model(cluster: &TestCluster) -> Vec<u8> {
+    fs::read(cluster.models().join("add/1/model.onnx")).unwrap()
 }
 
 /// The version that answers whoever names none.
@@ -47,8 +47,8 @@ async fn until_answered_by(http: &mut Http, version: &str) {
 }
 
 /// What every node of the floor says of a version of `add`; nothing, where it does not list it.
-async fn said_of(floor: &Floor, version: u64) -> Result<Vec<Option<(ModelState, String)>>, String> {
-    let rows = floor.seen_by("gateway").await?.members;
+async fn said_of(cluster: &TestCluster, version: u64) -> Result<Vec<Option<(ModelState, String)>>, String> {
+    let rows = cluster.seen_by("gateway").await?.members;
     let said = |row: &MemberRow| {
         let models = &row.member.as_ref()?.models;
         let model = models.iter().find(|model| model.version.0 == version)?;
@@ -60,18 +60,18 @@ async fn said_of(floor: &Floor, version: u64) -> Result<Vec<Option<(ModelState, 
 
 #[tokio::test]
 async fn a_new_version_takes_over_under_load_and_hands_back_when_it_is_removed() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::gateway("gateway"), watching("press"), watching("weld")]).await;
-    let load = floor.load(4, 4).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), watching("press"), watching("weld")]).await;
+    let load = cluster.load(4, 4).await;
     load.answers(50).await;
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     assert_eq!(answering(&mut http).await.unwrap(), "1");
 
-    put(&floor, 2, &the_model(&floor));
+    put(&cluster, 2, &the_model(&cluster));
     until_answered_by(&mut http, "2").await;
     load.answers(50).await;
 
-    fs::remove_dir_all(floor.models().join("add/2")).unwrap();
+    fs::remove_dir_all(cluster.models().join("add/2")).unwrap();
     until_answered_by(&mut http, "1").await;
     load.answers(50).await;
     load.end().await.assert_nothing_lost();
@@ -79,20 +79,20 @@ async fn a_new_version_takes_over_under_load_and_hands_back_when_it_is_removed()
 
 #[tokio::test]
 async fn a_broken_version_does_not_take_over_and_says_why() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::gateway("gateway"), watching("press"), watching("weld")]).await;
-    let load = floor.load(4, 4).await;
-    let half = the_model(&floor);
-    put(&floor, 2, &half[..half.len() / 2]);
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), watching("press"), watching("weld")]).await;
+    let load = cluster.load(4, 4).await;
+    let half = the_model(&cluster);
+    put(&cluster, 2, &half[..half.len() / 2]);
     eventually("every node says what is wrong with version 2", PATIENCE, async || {
-        let said = said_of(&floor, 2).await?;
+        let said = said_of(&cluster, 2).await?;
         let is_refused = |said: &Option<(ModelState, String)>| {
             said.as_ref().is_some_and(|(state, why)| *state == ModelState::Unavailable && !why.is_empty())
         };
         if said.len() == 2 && said.iter().all(is_refused) { Ok(()) } else { Err(format!("{said:?}")) }
     })
     .await;
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let index = http.post("/v2/repository/index", &[], b"").await.unwrap().json();
     let rows: Vec<_> = index.as_array().unwrap().iter().map(|row| (&row["version"], &row["state"])).collect();
     assert_eq!(rows, [(&json!("1"), &json!("READY")), (&json!("2"), &json!("UNAVAILABLE"))]);
@@ -112,12 +112,12 @@ async fn add_slowly(client: Client, about: Duration) {
 }
 
 /// Waits until a node has so many calls that run and wait.
-async fn until_it_holds(floor: &Floor, name: &str, running: u32, queued: u32) {
+async fn until_it_holds(cluster: &TestCluster, name: &str, running: u32, queued: u32) {
     let what = format!("has {running} that run and {queued} that wait");
     let holds = |row: &MemberRow| {
         row.member.as_ref().is_some_and(|state| (state.load.running, state.load.queued) == (running, queued))
     };
-    floor.sees(name, name, &what, holds).await;
+    cluster.sees(name, name, &what, holds).await;
 }
 
 /// What `slow-add` has done.
@@ -132,26 +132,26 @@ async fn statistics(http: &mut Http) -> Value {
 async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     const CALLS: u32 = 1_000;
     // A node without CPU looks stalled: its calls are then repeated, and the queue has more than these.
-    let mut floor = Floor::alone(&["slow-add"]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
     let press = Plan::node("press").set("node.queue_max", 2 * CALLS);
-    floor.start_all([Plan::gateway("gateway"), press]).await;
-    let client = floor.client(&["gateway"]).await;
+    cluster.start_all([Plan::gateway("gateway"), press]).await;
+    let client = cluster.client(&["gateway"]).await;
     let mut runs = JoinSet::new();
     let mut waits = JoinSet::new();
     runs.spawn(add_slowly(client.clone(), AN_AGE));
-    until_it_holds(&floor, "press", 1, 0).await;
+    until_it_holds(&cluster, "press", 1, 0).await;
     for _ in 0..CALLS {
         waits.spawn(add_slowly(client.clone(), Duration::from_millis(1)));
     }
-    until_it_holds(&floor, "press", 1, CALLS).await;
+    until_it_holds(&cluster, "press", 1, CALLS).await;
 
     let begun = Instant::now();
     waits.shutdown().await;
-    until_it_holds(&floor, "press", 1, 0).await;
+    until_it_holds(&cluster, "press", 1, 0).await;
     runs.shutdown().await;
-    until_it_holds(&floor, "press", 0, 0).await;
+    until_it_holds(&cluster, "press", 0, 0).await;
     assert!(begun.elapsed() < AN_AGE / 2, "{:?}", begun.elapsed());
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     eventually("each call is counted as cancelled", PATIENCE, async || {
         let done = statistics(&mut http).await;
         let counts = [&done["success"]["count"], &done["cancel"]["count"], &done["stopped"]];
@@ -167,14 +167,14 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
 async fn what_cannot_be_done_in_time_is_not_begun() {
     /// The limit of a call, and how long after its arrival the answer may come at the latest.
     const WITHIN: (&str, Duration) = ("50", Duration::from_millis(100));
-    let mut floor = Floor::empty(&["slow-add"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    let client = floor.client(&["gateway"]).await;
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    let client = cluster.client(&["gateway"]).await;
     let mut blocker = JoinSet::new();
     blocker.spawn(add_slowly(client, AN_AGE));
-    until_it_holds(&floor, "press", 1, 0).await;
+    until_it_holds(&cluster, "press", 1, 0).await;
 
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let before = statistics(&mut http).await;
     let half_a_second = SUM.slowly(Duration::from_millis(500));
     // On a machine that does much else the node's word may come too late, and the gateway cannot tell then.
@@ -202,10 +202,10 @@ async fn what_cannot_be_done_in_time_is_not_begun() {
 async fn memory_comes_back_when_models_go() {
     /// Cycles after which the memory is taken for the first and for the second time.
     const CYCLES: [usize; 2] = [20, 180];
-    let mut floor = Floor::empty(&["slow-add"]).await;
-    floor.start(Plan::up("press").set("gateway.model_control", "open")).await;
-    floor.formed().await;
-    let mut http = floor.http("press");
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    cluster.start(Plan::up("press").set("gateway.model_control", "open")).await;
+    cluster.formed().await;
+    let mut http = cluster.http("press");
     let mut change = async |verb: &str| {
         let answer = http.post(&format!("/v2/repository/models/slow-add/{verb}"), &[], b"").await.unwrap();
         assert_eq!(answer.status, 200, "{verb}: {}", answer.text());
@@ -216,12 +216,12 @@ async fn memory_comes_back_when_models_go() {
             change("unload").await;
             change("load").await;
         }
-        taken.push(floor.member("press").resident_bytes());
+        taken.push(cluster.member("press").resident_bytes());
     }
     let [first, second] = taken[..] else { unreachable!() };
     assert!(second < first + first / 10, "{first} bytes after 20 cycles, {second} after 200");
     let quickly = SUM.slowly(Duration::from_millis(1));
-    let answer = add_by_http(&mut floor.http("press"), quickly, &[PATIENTLY]).await.unwrap();
+    let answer = add_by_http(&mut cluster.http("press"), quickly, &[PATIENTLY]).await.unwrap();
     assert!(quickly.read(&answer).unwrap().right);
 }
 
@@ -229,14 +229,14 @@ async fn memory_comes_back_when_models_go() {
 async fn a_model_that_never_ends_takes_no_more_than_its_trial() {
     /// Minutes of work for a trial that may take seconds.
     const ENDLESS: &str = "[warmup]\nruns = 1000\nshape = { x = [20000, 784] }\n";
-    let mut floor = Floor::empty(&["add", "mlp"]).await;
+    let mut cluster = TestCluster::empty(&["add", "mlp"]).await;
     // Without the short limit first: validation runs have a low priority, and the result for `add` is stored.
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    floor.member_mut("press").kill();
-    fs::write(floor.models().join("mlp/model.toml"), ENDLESS).unwrap();
-    floor.restart_as("press", |plan| plan.set("node.trial_time_max", "3s")).await;
-    floor.formed().await;
-    let mut http = floor.http("gateway");
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    cluster.member_mut("press").kill();
+    fs::write(cluster.models().join("mlp/model.toml"), ENDLESS).unwrap();
+    cluster.restart_as("press", |plan| plan.set("node.trial_time_max", "3s")).await;
+    cluster.formed().await;
+    let mut http = cluster.http("gateway");
     let index = http.post("/v2/repository/index", &[], b"").await.unwrap().json();
     let row = |name: &str| index.as_array().unwrap().iter().find(|row| row["name"] == name).unwrap();
     assert_eq!((&row("add")["state"], &row("mlp")["state"]), (&json!("READY"), &json!("UNAVAILABLE")));
@@ -247,19 +247,19 @@ async fn a_model_that_never_ends_takes_no_more_than_its_trial() {
 
 #[tokio::test]
 async fn a_model_that_nobody_asked_for_is_loaded_by_its_first_call() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let lazy = |name| Plan::node(name).set("node.on_demand", true);
-    floor.start_all([Plan::gateway("gateway"), lazy("press"), lazy("weld")]).await;
-    let said = said_of(&floor, 1).await.unwrap();
+    cluster.start_all([Plan::gateway("gateway"), lazy("press"), lazy("weld")]).await;
+    let said = said_of(&cluster, 1).await.unwrap();
     let waits = |said: &Option<(ModelState, String)>| {
         said.as_ref().is_some_and(|(state, _)| *state != ModelState::Ready)
     };
     assert!(said.len() == 2 && said.iter().all(waits), "{said:?}");
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     assert_eq!(answering(&mut http).await.unwrap(), "1");
     // One is enough: the other keeps its memory until there is need of it.
     eventually("one node has loaded it", PATIENCE, async || {
-        let said = said_of(&floor, 1).await?;
+        let said = said_of(&cluster, 1).await?;
         let loaded = said.iter().filter(|said| !waits(said)).count();
         if loaded == 1 { Ok(()) } else { Err(format!("{said:?}")) }
     })
@@ -268,31 +268,31 @@ async fn a_model_that_nobody_asked_for_is_loaded_by_its_first_call() {
 
 #[tokio::test]
 async fn a_node_whose_cores_all_compute_answers_a_ping() {
-    let mut floor = Floor::alone(&["slow-add"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press").set("node.sessions", "auto")]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press").set("node.sessions", "auto")]).await;
     let cores = std::thread::available_parallelism().unwrap().get();
-    let client = floor.client(&["gateway"]).await;
+    let client = cluster.client(&["gateway"]).await;
     let mut calls = JoinSet::new();
     for _ in 0..2 * cores {
         calls.spawn(add_slowly(client.clone(), AN_AGE));
     }
     let cores = u32::try_from(cores).unwrap();
-    until_it_holds(&floor, "press", cores, cores).await;
-    let pinged = floor.lineside("gateway", &["ping", "-o", "json", "--count", "20"]).await;
+    until_it_holds(&cluster, "press", cores, cores).await;
+    let pinged = cluster.lineside("gateway", &["ping", "-o", "json", "--count", "20"]).await;
     assert_eq!(pinged.code, Some(0), "{pinged:?}");
     let members: Value = serde_json::from_str(&pinged.stdout).unwrap();
     assert!(members.as_array().unwrap().iter().all(|member| member["answered"] == 20), "{members}");
-    until_it_holds(&floor, "press", cores, cores).await;
+    until_it_holds(&cluster, "press", cores, cores).await;
     calls.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_that_is_gone_is_missed() {
-    let mut floor = Floor::empty(&["add"]).await;
-    let model = the_model(&floor);
-    fs::write(floor.models().join("add/1/model.onnx"), "no model").unwrap();
-    floor.start(Plan::up("press").set("node.control", "watch").set("node.settle", "200ms")).await;
-    let mut http = floor.http("press");
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let model = the_model(&cluster);
+    fs::write(cluster.models().join("add/1/model.onnx"), "no model").unwrap();
+    cluster.start(Plan::up("press").set("node.control", "watch").set("node.settle", "200ms")).await;
+    let mut http = cluster.http("press");
     let until_ready_is = async |http: &mut Http, status: u16, says: &str| {
         eventually(&format!("the gateway is {status}"), PATIENCE, async || {
             let answer = http.get("/readyz").await.map_err(|error| error.to_string())?;
@@ -301,21 +301,21 @@ async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_t
         .await;
     };
     until_ready_is(&mut http, 503, "none of the 1 models that were found serves: add version 1").await;
-    fs::write(floor.models().join("add/1/model.onnx"), model).unwrap();
+    fs::write(cluster.models().join("add/1/model.onnx"), model).unwrap();
     until_ready_is(&mut http, 200, "true").await;
 
-    let away = floor.path("away");
-    fs::rename(floor.models(), &away).unwrap();
+    let away = cluster.path("away");
+    fs::rename(cluster.models(), &away).unwrap();
     eventually("status misses the repository", PATIENCE, async || {
-        let told = floor.lineside("press", &["status"]).await;
+        let told = cluster.lineside("press", &["status"]).await;
         let is_told = told.code == Some(3) && told.stdout.contains("its model repository is gone");
         if is_told { Ok(()) } else { Err(format!("{told:?}")) }
     })
     .await;
     assert_eq!(add_by_http(&mut http, SUM, &[]).await.unwrap().status, 200, "loaded models keep serving");
-    fs::rename(&away, floor.models()).unwrap();
+    fs::rename(&away, cluster.models()).unwrap();
     eventually("status is well", PATIENCE, async || {
-        let told = floor.lineside("press", &["status"]).await;
+        let told = cluster.lineside("press", &["status"]).await;
         if told.code == Some(0) { Ok(()) } else { Err(format!("{told:?}")) }
     })
     .await;
@@ -351,14 +351,14 @@ fn wide_model(inputs: usize, name_bytes: usize) -> Vec<u8> {
 async fn a_model_is_described_where_the_member_list_has_no_room_for_it() {
     const MODELS: usize = 8;
     const INPUTS: usize = 150;
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     // Each takes 230 KB of a list that ends at 1.5 MiB.
     let model = wide_model(INPUTS, 1500);
     for number in 1..=MODELS {
-        fs::write(floor.models().join(format!("wide-{number}.onnx")), &model).unwrap();
+        fs::write(cluster.models().join(format!("wide-{number}.onnx")), &model).unwrap();
     }
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
     for number in 1..=MODELS {
         let path = format!("/v2/models/wide-{number}");
         eventually(&format!("{path} is described"), PATIENCE, async || {

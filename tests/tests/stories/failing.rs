@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Floor, PATIENCE, Plan, add_by_quic};
+use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic};
 use lineside_wire::Role;
 use tokio::time::sleep;
 
 #[tokio::test]
 async fn nothing_is_lost_when_one_of_three_nodes_is_killed_under_load() {
-    let mut floor = Floor::with_nodes(["press", "weld", "paint"]).await;
-    let load = floor.load(4, 4).await;
-    let weld = floor.member("weld").node();
+    let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
+    let load = cluster.load(4, 4).await;
+    let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
 
-    floor.member_mut("weld").kill();
+    cluster.member_mut("weld").kill();
     load.until("a call has moved to another node", |tally| tally.moved > 0).await;
     load.answers(100).await;
-    floor.sees("gateway", "weld", "is down", |row| row.state == "down").await;
+    cluster.sees("gateway", "weld", "is down", |row| row.state == "down").await;
     let before = load.tally();
     load.answers(100).await;
 
@@ -27,13 +27,13 @@ async fn nothing_is_lost_when_one_of_three_nodes_is_killed_under_load() {
 
 #[tokio::test]
 async fn a_killed_node_that_is_started_again_takes_its_part_again() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let load = floor.load(4, 4).await;
-    let weld = floor.member("weld").node();
+    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let load = cluster.load(4, 4).await;
+    let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
 
-    floor.member_mut("weld").kill();
-    floor.restart("weld").await;
+    cluster.member_mut("weld").kill();
+    cluster.restart("weld").await;
     load.answers_of(weld, 50).await;
     load.end().await.assert_nothing_lost();
 }
@@ -42,62 +42,63 @@ async fn a_killed_node_that_is_started_again_takes_its_part_again() {
 async fn nothing_is_lost_when_a_node_stands_still_for_a_while() {
     /// Less than the idle timeout of a connection: QUIC does not notice, callers do.
     const A_WHILE: Duration = Duration::from_millis(1500);
-    let mut floor = Floor::with_nodes(["press", "weld", "paint"]).await;
-    let load = floor.load(4, 4).await;
-    let weld = floor.member("weld").node();
+    let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
+    let load = cluster.load(4, 4).await;
+    let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
 
-    floor.member_mut("weld").pause();
+    cluster.member_mut("weld").pause();
     sleep(A_WHILE).await;
-    floor.member_mut("weld").resume();
+    cluster.member_mut("weld").resume();
     load.answers_of(weld, 20).await;
     load.end().await.assert_nothing_lost();
 }
 
 #[tokio::test]
 async fn a_program_that_knows_two_gateways_outlives_one() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("east"), Plan::gateway("west")]).await;
-    let client = floor.client(&["east", "west"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("east"), Plan::gateway("west")]).await;
+    let client = cluster.client(&["east", "west"]).await;
     assert_eq!(client.roster().gateways().len(), 2);
 
     let addends = Addends::new(2.0, 3.0);
     for _ in 0..20 {
         assert!(add_by_quic(&client, addends).await.unwrap().right);
     }
-    floor.member_mut("east").kill();
+    cluster.member_mut("east").kill();
     for _ in 0..200 {
         assert!(add_by_quic(&client, addends).await.unwrap().right);
     }
-    assert_eq!(client.members().await.unwrap().answered_by, floor.member("west").node());
+    assert_eq!(client.members().await.unwrap().answered_by, cluster.member("west").node());
 }
 
 #[tokio::test]
 async fn a_program_that_was_told_of_one_gateway_learns_of_the_other() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("east"), Plan::gateway("west")]).await;
-    let identity = floor.identity(Role::Client);
-    let client = lineside_client::Client::connect(identity, [floor.member("east").address()]).await.unwrap();
-    floor.member_mut("east").kill();
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("east"), Plan::gateway("west")]).await;
+    let identity = cluster.identity(Role::Client);
+    let client =
+        lineside_client::Client::connect(identity, [cluster.member("east").address()]).await.unwrap();
+    cluster.member_mut("east").kill();
     let addends = Addends::new(0.5, 0.25);
     assert!(add_by_quic(&client, addends).await.unwrap().right);
 }
 
 #[tokio::test]
 async fn without_any_node_the_gateway_says_so_and_comes_back_with_the_node() {
-    let mut floor = Floor::with_nodes(["press"]).await;
+    let mut cluster = TestCluster::with_nodes(["press"]).await;
     let addends = Addends::new(2.0, 3.0);
-    let mut http = floor.http("gateway");
-    floor.member_mut("press").kill();
-    floor.sees("gateway", "press", "is down", |row| row.state == "down").await;
+    let mut http = cluster.http("gateway");
+    cluster.member_mut("press").kill();
+    cluster.sees("gateway", "press", "is down", |row| row.state == "down").await;
 
     let answer = lineside_tests::add_by_http(&mut http, addends, &[]).await.unwrap();
     assert_eq!(answer.status, 503, "{}", answer.text());
     assert!(answer.header("retry-after").is_some(), "when to come again");
     assert_eq!((&answer.json()["executed"], &answer.json()["retryable"]), (&"no".into(), &true.into()));
 
-    floor.restart("press").await;
-    floor.formed().await;
+    cluster.restart("press").await;
+    cluster.formed().await;
     lineside_tests::eventually("the sum", PATIENCE, async || {
         let answer = lineside_tests::add_by_http(&mut http, addends, &[]).await;
         addends.read(&answer.map_err(|error| error.to_string())?).map(|added| assert!(added.right))

@@ -4,7 +4,7 @@ use std::{env::consts::ARCH, fs, path::Path};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY};
 use lineside_node::runtime::{SearchPaths, VERSION};
-use lineside_tests::{Floor, PATIENCE, Plan, library, lineside};
+use lineside_tests::{PATIENCE, Plan, TestCluster, library, lineside};
 use lineside_wire::Role;
 
 const FAILURE: i32 = 1;
@@ -18,57 +18,57 @@ async fn missing_runtime_is_installed_unless_named_or_under_systemd() {
         println!("not run: every member finds {}", found.path.display());
         return;
     }
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let fresh = Plan::node("press")
         .set("node.onnxruntime", "")
-        .env("LINESIDE_CACHE", floor.path("cache").display())
+        .env("LINESIDE_CACHE", cluster.path("cache").display())
         .env("PATH", format!("{STUBS}:/usr/bin:/bin"))
         .env("STUB_WHEEL", format!("onnxruntime-{VERSION}-cp312-cp312-manylinux_2_28_{ARCH}.whl"))
         .env("STUB_LIBRARY", library().display());
 
-    let named = fresh.clone().env("ORT_DYLIB_PATH", floor.path("absent.so").display());
-    floor.fails(named).await.assert_failed(FAILURE, &["absent.so is not a usable ONNX Runtime library"]);
-    let service = fresh.clone().env("NOTIFY_SOCKET", floor.path("notify").display());
-    floor.fails(service).await.assert_failed(FAILURE, &["ONNX Runtime is not found", "runtime install"]);
-    let no_python = fresh.clone().env("PATH", floor.path("empty").display());
-    floor.fails(no_python).await.assert_failed(FAILURE, &["cannot be installed without Python"]);
+    let named = fresh.clone().env("ORT_DYLIB_PATH", cluster.path("absent.so").display());
+    cluster.fails(named).await.assert_failed(FAILURE, &["absent.so is not a usable ONNX Runtime library"]);
+    let service = fresh.clone().env("NOTIFY_SOCKET", cluster.path("notify").display());
+    cluster.fails(service).await.assert_failed(FAILURE, &["ONNX Runtime is not found", "runtime install"]);
+    let no_python = fresh.clone().env("PATH", cluster.path("empty").display());
+    cluster.fails(no_python).await.assert_failed(FAILURE, &["cannot be installed without Python"]);
 
-    floor.start_all([fresh]).await;
-    floor.member("press").logs(PATIENCE, &["downloading ONNX Runtime"]).await;
-    let sum = floor.lineside("press", &["infer", "add", "-i", "a=[1]", "-i", "b=[2]"]).await;
+    cluster.start_all([fresh]).await;
+    cluster.member("press").logs(PATIENCE, &["downloading ONNX Runtime"]).await;
+    let sum = cluster.lineside("press", &["infer", "add", "-i", "a=[1]", "-i", "b=[2]"]).await;
     assert!(sum.stdout.contains("[3.0]"), "{sum:?}");
 }
 
 #[tokio::test]
 async fn new_cluster_is_a_warning_only_in_a_used_data_directory() {
-    let mut floor = Floor::empty(&[]).await;
-    let data = floor.path("data");
-    floor.start(Plan::node("first").in_directory(data.clone())).await;
+    let mut cluster = TestCluster::empty(&[]).await;
+    let data = cluster.path("data");
+    cluster.start(Plan::node("first").in_directory(data.clone())).await;
     // A warning about the new cluster would come before the join command.
-    floor.member("first").printed_token().await;
-    floor.member("first").logs(PATIENCE, &["no models yet"]).await;
-    assert!(!floor.member("first").log().contains("WARN"));
+    cluster.member("first").printed_token().await;
+    cluster.member("first").logs(PATIENCE, &["no models yet"]).await;
+    assert!(!cluster.member("first").log().contains("WARN"));
 
-    floor.member("first").terminate();
-    floor.member_mut("first").ended(PATIENCE).await;
+    cluster.member("first").terminate();
+    cluster.member_mut("first").ended(PATIENCE).await;
     for lost in [IDENTITY_DIRECTORY, AUTHORITY_DIRECTORY] {
         fs::remove_dir_all(data.join(lost)).unwrap();
     }
-    floor.start(Plan::node("second").in_directory(data).set("member.seeds", "")).await;
-    floor.member("second").logs(PATIENCE, &["WARN", "a new cluster was created"]).await;
+    cluster.start(Plan::node("second").in_directory(data).set("member.seeds", "")).await;
+    cluster.member("second").logs(PATIENCE, &["WARN", "a new cluster was created"]).await;
 }
 
 #[tokio::test]
 async fn joining_machine_says_that_it_fetches_models() {
-    let mut floor = Floor::founded(&["add"], Plan::node("press")).await;
-    let token = floor.token("press", Role::Node, &[]).await;
+    let mut cluster = TestCluster::founded(&["add"], Plan::node("press")).await;
+    let token = cluster.token("press", Role::Node, &[]).await;
     // Only a terminal gets the banner.
     let plan = Plan::node("weld")
         .joining(&token)
         .set("node.models", "")
         .run_by(Some(&Path::new(STUBS).join("on-terminal")))
         .env("STUB_BINARY", lineside().display());
-    floor.start(plan).await;
-    floor.member("weld").logs(PATIENCE, &["models    fetching them from the cluster"]).await;
-    assert!(!floor.member("weld").log().contains("none yet"));
+    cluster.start(plan).await;
+    cluster.member("weld").logs(PATIENCE, &["models    fetching them from the cluster"]).await;
+    assert!(!cluster.member("weld").log().contains("none yet"));
 }

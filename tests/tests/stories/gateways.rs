@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
-use lineside_tests::{Addends, Floor, Http, PATIENCE, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, PATIENCE, Plan, TestCluster, add_by_http, eventually};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -12,15 +12,15 @@ const SUM: Addends = Addends::new(2.0, 3.0);
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A cluster of two members with a gateway each. The first one has the authority's key.
-async fn two_gateways() -> Floor {
-    let mut floor = Floor::founded(&["add", "echo"], Plan::up("press")).await;
-    floor.join_all("press", [Plan::up("weld")]).await;
-    floor
+async fn two_gateways() -> TestCluster {
+    let mut cluster = TestCluster::founded(&["add", "echo"], Plan::up("press")).await;
+    cluster.join_all("press", [Plan::up("weld")]).await;
+    cluster
 }
 
 /// A key that a person makes on the machine of the authority's key.
-async fn key(floor: &Floor, scopes: &[&str]) -> String {
-    let made = floor.lineside("press", &[&["keys", "create"], scopes].concat()).await;
+async fn key(cluster: &TestCluster, scopes: &[&str]) -> String {
+    let made = cluster.lineside("press", &[&["keys", "create"], scopes].concat()).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     made.stdout.trim().to_owned()
 }
@@ -40,9 +40,9 @@ async fn until_status(http: &mut Http, key: &str, status: u16) {
     .await;
 }
 
-async fn is_ready(floor: &Floor, at: &str, model: &str) -> Vec<String> {
+async fn is_ready(cluster: &TestCluster, at: &str, model: &str) -> Vec<String> {
     let mut ready = Vec::new();
-    for row in floor.seen_by(at).await.unwrap().members {
+    for row in cluster.seen_by(at).await.unwrap().members {
         let models = row.member.map(|member| member.models).unwrap_or_default();
         let serves =
             |info: &lineside_wire::ModelInfo| info.name.as_str() == model && info.state.as_str() == "READY";
@@ -56,14 +56,14 @@ async fn is_ready(floor: &Floor, at: &str, model: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn a_model_is_unloaded_and_loaded_on_every_node_by_one_request() {
-    let floor = two_gateways().await;
-    let key = key(&floor, &["--name", "engineer", "--method", "models.*"]).await;
-    let mut http = floor.http("weld");
+    let cluster = two_gateways().await;
+    let key = key(&cluster, &["--name", "engineer", "--method", "models.*"]).await;
+    let mut http = cluster.http("weld");
     let path = |what: &str| format!("/v2/repository/models/echo/{what}");
 
     let refused = http.post(&path("unload"), &[], b"").await.unwrap();
     assert_eq!(refused.status, 403, "{}", refused.text());
-    assert_eq!(is_ready(&floor, "press", "echo").await, ["press", "weld"]);
+    assert_eq!(is_ready(&cluster, "press", "echo").await, ["press", "weld"]);
 
     for (what, ready) in [("unload", vec![]), ("load", vec!["press", "weld"])] {
         let done = eventually("the gateway knows the key", PATIENCE, async || {
@@ -77,7 +77,7 @@ async fn a_model_is_unloaded_and_loaded_on_every_node_by_one_request() {
         assert_eq!(done, [(&"press".into(), &true.into()), (&"weld".into(), &true.into())], "{nodes}");
         eventually(&format!("both gateways know of the {what}"), PATIENCE, async || {
             for gateway in ["press", "weld"] {
-                let seen = is_ready(&floor, gateway, "echo").await;
+                let seen = is_ready(&cluster, gateway, "echo").await;
                 if seen != ready {
                     return Err(format!("{gateway} sees {seen:?}"));
                 }
@@ -94,15 +94,15 @@ async fn a_model_is_unloaded_and_loaded_on_every_node_by_one_request() {
 
 #[tokio::test]
 async fn a_revoked_key_opens_no_gateway_of_the_cluster_after_five_seconds() {
-    let floor = two_gateways().await;
-    let lasting = key(&floor, &["--name", "lasting"]).await;
-    let ending = key(&floor, &["--name", "ending"]).await;
-    let mut gateways = [floor.http("press"), floor.http("weld")];
+    let cluster = two_gateways().await;
+    let lasting = key(&cluster, &["--name", "lasting"]).await;
+    let ending = key(&cluster, &["--name", "ending"]).await;
+    let mut gateways = [cluster.http("press"), cluster.http("weld")];
     for http in &mut gateways {
         until_status(http, &lasting, 200).await;
         until_status(http, &ending, 200).await;
     }
-    let revoked = floor.lineside("press", &["keys", "revoke", "ending"]).await;
+    let revoked = cluster.lineside("press", &["keys", "revoke", "ending"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     let begin = Instant::now();
     for http in &mut gateways {
@@ -112,7 +112,7 @@ async fn a_revoked_key_opens_no_gateway_of_the_cluster_after_five_seconds() {
     for http in &mut gateways {
         assert_eq!(status_with(http, &lasting).await, 200);
     }
-    let listed = floor.lineside("press", &["keys", "list", "-o", "json"]).await;
+    let listed = cluster.lineside("press", &["keys", "list", "-o", "json"]).await;
     let listed: Value = serde_json::from_str(&listed.stdout).unwrap();
     assert!(!listed.to_string().contains(lasting.splitn(3, '_').nth(2).unwrap()), "a list holds no secret");
 }
@@ -120,18 +120,18 @@ async fn a_revoked_key_opens_no_gateway_of_the_cluster_after_five_seconds() {
 #[tokio::test]
 async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothing() {
     let floor_file = |text: &str, path: &PathBuf| fs::write(path, text).unwrap();
-    let mut floor = Floor::empty(&["add"]).await;
-    let file = floor.path("lineside.toml");
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    let file = cluster.path("lineside.toml");
     floor_file("", &file);
     let gateway = Plan::gateway("gateway").flag("--config").flag(file.to_str().unwrap());
-    floor.start_all([gateway, Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    cluster.start_all([gateway, Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
     for _ in 0..20 {
         assert_eq!(add_by_http(&mut http, SUM, &[]).await.unwrap().status, 200);
     }
 
     floor_file("[gateway]\nrate_per_second = 1\nburst = 2\n", &file);
-    floor.member("gateway").reload();
+    cluster.member("gateway").reload();
     let refused = eventually("the limit is in force", PATIENCE, async || {
         let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
         if answer.status == 429 { Ok(answer) } else { Err(answer.status.to_string()) }
@@ -141,8 +141,8 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
     assert!(1 <= wait, "{wait}");
 
     floor_file("[gateway]\nrate_per_second = \"many\"\n", &file);
-    floor.member("gateway").reload();
-    floor.member("gateway").logs(PATIENCE, &["gateway.rate_per_second"]).await;
+    cluster.member("gateway").reload();
+    cluster.member("gateway").logs(PATIENCE, &["gateway.rate_per_second"]).await;
     eventually("the old limit holds", PATIENCE, async || {
         let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
         if answer.status == 429 { Ok(()) } else { Err(answer.status.to_string()) }
@@ -150,7 +150,7 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
     .await;
 
     floor_file("[gateway]\nrate_per_second = 0\n", &file);
-    floor.member("gateway").reload();
+    cluster.member("gateway").reload();
     eventually("there is no limit any more", PATIENCE, async || {
         for _ in 0..10 {
             let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
@@ -165,12 +165,12 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
 
 #[tokio::test]
 async fn a_gateway_serves_https_with_a_certificate_of_the_cluster() {
-    let floor = Floor::founded(&["add"], Plan::up("press").set("gateway.tls", "cluster")).await;
-    let authority = floor.lineside("press", &["certs", "ca"]).await;
+    let cluster = TestCluster::founded(&["add"], Plan::up("press").set("gateway.tls", "cluster")).await;
+    let authority = cluster.lineside("press", &["certs", "ca"]).await;
     assert_eq!(authority.code, Some(0), "{}", authority.stderr);
-    let file = floor.path("cluster-ca.pem");
+    let file = cluster.path("cluster-ca.pem");
     fs::write(&file, &authority.stdout).unwrap();
-    let port = floor.member("press").http_address().port();
+    let port = cluster.member("press").http_address().port();
     let body = json!({"inputs": [
         {"name": "a", "datatype": "FP32", "shape": [1], "data": [2.0]},
         {"name": "b", "datatype": "FP32", "shape": [1], "data": [3.0]},
@@ -191,13 +191,13 @@ async fn a_gateway_serves_https_with_a_certificate_of_the_cluster() {
     let said = curl("--http1.1").unwrap();
     assert!(said.contains("\"data\":[5.0]") && said.ends_with("\n1.1"), "{said}");
     // Plain HTTP is served beside it, on the same port.
-    assert_eq!(add_by_http(&mut floor.http("press"), SUM, &[]).await.unwrap().status, 200);
+    assert_eq!(add_by_http(&mut cluster.http("press"), SUM, &[]).await.unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn an_answer_tells_how_it_came_about_when_it_is_asked() {
-    let floor = Floor::with_nodes(["press", "weld"]).await;
-    let mut http = floor.http("gateway");
+    let cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut http = cluster.http("gateway");
     let answer =
         add_by_http(&mut http, SUM, &[("x-explain", "1"), ("x-request-id", "part-7")]).await.unwrap();
     let record: Value = serde_json::from_str(answer.header("x-lineside-flight").unwrap()).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use lineside_tests::{Addends, Floor, PATIENCE, Plan, add_by_quic, eventually};
+use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic, eventually};
 use lineside_wire::Role;
 use serde_json::{Value, json};
 use tokio::{
@@ -30,9 +30,9 @@ struct Camera {
 
 impl Camera {
     /// Starts it, and waits for its first verdict.
-    async fn start(floor: &Floor) -> Self {
+    async fn start(cluster: &TestCluster) -> Self {
         let image = fs::read(format!("{MODELS}/samples/color/green.png")).unwrap();
-        let mut http = floor.http("gateway");
+        let mut http = cluster.http("gateway");
         let (sender, status) = watch::channel(0);
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -54,14 +54,14 @@ impl Camera {
 
 /// Waits until the status at this member has the exit code, and a diagnostic about the subject or none. Returns its message.
 async fn status(
-    floor: &Floor,
+    cluster: &TestCluster,
     at: &str,
     code: i32,
     (about, is_there): (&str, bool),
     within: Duration,
 ) -> String {
     eventually(&format!("exit code {code}, {about}: {is_there}"), within, async || {
-        let ended = floor.lineside(at, &["status", "-o", "json"]).await;
+        let ended = cluster.lineside(at, &["status", "-o", "json"]).await;
         let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr.clone())?;
         let found = status["diagnostics"].as_array().unwrap().iter().find(|one| one["about"] == about);
         if ended.code == Some(code) && found.is_some() == is_there {
@@ -74,8 +74,8 @@ async fn status(
     .await
 }
 
-async fn assert_metrics(floor: &Floor, starts: &[&str]) {
-    let text = floor.http("gateway").get("/metrics").await.unwrap().text();
+async fn assert_metrics(cluster: &TestCluster, starts: &[&str]) {
+    let text = cluster.http("gateway").get("/metrics").await.unwrap().text();
     for start in starts {
         let is_counted = |line: &str| line.starts_with(start) && !line.ends_with(" 0");
         assert!(text.lines().any(is_counted), "no {start} in\n{text}");
@@ -91,20 +91,20 @@ fn put_version(model: &Path, version: &str, source: &str) {
 
 #[tokio::test]
 async fn settings_that_lose_a_task_or_a_verdict_degrade_the_cluster_until_they_are_restored() {
-    let mut floor = Floor::empty(&["color"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press").set("node.share", true)]).await;
-    let mut camera = Camera::start(&floor).await;
-    let file = floor.models().join("color/model.toml");
+    let mut cluster = TestCluster::empty(&["color"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press").set("node.share", true)]).await;
+    let mut camera = Camera::start(&cluster).await;
+    let file = cluster.models().join("color/model.toml");
     let settings = fs::read_to_string(&file).unwrap();
 
     for broken in ["", settings.split("[predict.verdict]").next().unwrap()] {
         fs::write(&file, broken).unwrap();
         camera.gets(400).await;
         // At the node: it has seen no request, and hears of them by gossip.
-        let message = status(&floor, "press", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
+        let message = status(&cluster, "press", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
         assert!(message.starts_with("gateway: most predict requests for color are rejected"), "{message}");
         assert_metrics(
-            &floor,
+            &cluster,
             &[
                 "lineside_degraded",
                 r#"lineside_diagnostics{severity="problem",about="requests",model="color"}"#,
@@ -116,23 +116,23 @@ async fn settings_that_lose_a_task_or_a_verdict_degrade_the_cluster_until_they_a
 
         fs::write(&file, &settings).unwrap();
         camera.gets(200).await;
-        status(&floor, "press", OK, ("requests", false), PATIENCE).await;
+        status(&cluster, "press", OK, ("requests", false), PATIENCE).await;
     }
 }
 
 #[tokio::test]
 async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is_gone() {
-    let mut floor = Floor::with_nodes(["press"]).await;
-    let client = floor.client(&["gateway"]).await;
+    let mut cluster = TestCluster::with_nodes(["press"]).await;
+    let client = cluster.client(&["gateway"]).await;
     let add = async || add_by_quic(&client, Addends::new(1.0, 2.0)).await;
     add().await.unwrap();
     // The gateway has sampled that success once it reports a later client.
     for _ in 0..3 {
-        floor.http("gateway").post("/v2/models/add/infer", &[], b"{").await.unwrap();
+        cluster.http("gateway").post("/v2/models/add/infer", &[], b"{").await.unwrap();
     }
-    status(&floor, "gateway", OK, ("requests", true), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", true), PATIENCE).await;
 
-    let model = floor.models().join("add");
+    let model = cluster.models().join("add");
     put_version(&model, "2", "repository/vibration-anomaly");
     eventually("calls are rejected", PATIENCE, async || add().await.err().ok_or("it adds".to_owned())).await;
     let calls = async {
@@ -143,7 +143,7 @@ async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is
     };
     // The warning about the HTTP client is still there, and the update itself can degrade the cluster for a moment.
     let is_blamed = eventually("the update is named", SHOWN_WITHIN, async || {
-        let message = status(&floor, "gateway", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
+        let message = status(&cluster, "gateway", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
         if message.contains("now version 2") { Ok(()) } else { Err(message) }
     });
     tokio::select! {
@@ -152,45 +152,45 @@ async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is
     }
 
     fs::remove_dir_all(model.join("2")).unwrap();
-    status(&floor, "gateway", OK, ("requests", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", false), PATIENCE).await;
 }
 
 #[tokio::test]
 async fn bad_requests_of_one_client_are_a_warning_and_the_gateway_stays_ready() {
-    let mut floor = Floor::empty(&["color"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    let _camera = Camera::start(&floor).await;
-    let mut http = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["color"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    let _camera = Camera::start(&cluster).await;
+    let mut http = cluster.http("gateway");
     for number in 0..100 {
         assert_eq!(http.post(PREDICT, &[], b"no image").await.unwrap().status, 415);
         http.post(&format!("/v2/models/made-up-{number}/infer"), &[], b"{}").await.unwrap();
     }
-    status(&floor, "gateway", OK, ("requests", true), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", true), PATIENCE).await;
     assert_eq!(http.get("/readyz").await.unwrap().status, 200);
     let metrics = http.get("/metrics").await.unwrap().text();
     assert!(metrics.contains("\nlineside_degraded 0\n") && !metrics.contains("made-up"), "{metrics}");
-    status(&floor, "gateway", OK, ("requests", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", false), PATIENCE).await;
 }
 
 #[tokio::test]
 async fn nodes_that_serve_different_contents_or_versions_degrade_the_cluster_until_they_agree() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = Plan::node("weld").serving("add-offset", "add").set("node.share", false);
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
-    let message = status(&floor, "gateway", DEGRADED, ("versions", true), SHOWN_WITHIN).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
+    let message = status(&cluster, "gateway", DEGRADED, ("versions", true), SHOWN_WITHIN).await;
     assert!(message.contains("different contents of add version 1 (press against weld)"), "{message}");
-    assert_metrics(&floor, &[r#"lineside_diagnostics{severity="problem",about="versions",model="add"} 1"#])
+    assert_metrics(&cluster, &[r#"lineside_diagnostics{severity="problem",about="versions",model="add"} 1"#])
         .await;
 
-    put_version(&floor.models().join("add"), "2", "repository/add");
+    put_version(&cluster.models().join("add"), "2", "repository/add");
     eventually("the versions are named", PATIENCE, async || {
-        let message = status(&floor, "weld", DEGRADED, ("versions", true), PATIENCE).await;
+        let message = status(&cluster, "weld", DEGRADED, ("versions", true), PATIENCE).await;
         if message.contains("version 1 on weld; version 2 on press") { Ok(()) } else { Err(message) }
     })
     .await;
 
-    put_version(&floor.path("weld-models/add"), "2", "repository/add");
-    status(&floor, "gateway", OK, ("versions", false), PATIENCE).await;
+    put_version(&cluster.path("weld-models/add"), "2", "repository/add");
+    status(&cluster, "gateway", OK, ("versions", false), PATIENCE).await;
 }
 
 #[tokio::test]
@@ -207,34 +207,43 @@ async fn jobs_of_a_model_that_is_gone_and_a_failing_webhook_are_warnings_until_b
             drop(stream.read_to_end(&mut Vec::new()).await);
         }
     });
-    let mut floor = Floor::empty(&["add", "echo"]).await;
+    let mut cluster = TestCluster::empty(&["add", "echo"]).await;
     let gateway =
         Plan::gateway("gateway").set("jobs.disk_free_percent", 0).set("jobs.webhook_hosts", address);
-    floor.start_all([gateway, Plan::node("press")]).await;
-    floor.identity(Role::Admin);
-    let admin = floor.path("admin-1-identity");
+    cluster.start_all([gateway, Plan::node("press")]).await;
+    cluster.identity(Role::Admin);
+    let admin = cluster.path("admin-1-identity");
     let change = async |verb: &str| {
-        let ended =
-            floor.lineside("gateway", &["models", verb, "add", "--identity", admin.to_str().unwrap()]).await;
+        let ended = cluster
+            .lineside("gateway", &["models", verb, "add", "--identity", admin.to_str().unwrap()])
+            .await;
         assert_eq!(ended.code, Some(OK), "{ended:?}");
     };
     let job = json!({"model": "add", "input": {"a": [1.0], "b": [2.0]}, "webhook": format!("http://{address}/secret")});
     let submit = async || {
         let accepted =
-            floor.http("gateway").post("/v1/predictions", &[], job.to_string().as_bytes()).await.unwrap();
+            cluster.http("gateway").post("/v1/predictions", &[], job.to_string().as_bytes()).await.unwrap();
         assert!(accepted.status < 300, "{}", accepted.text());
     };
     submit().await;
-    let message = status(&floor, "gateway", OK, ("webhooks", true), PATIENCE).await;
+    let message = status(&cluster, "gateway", OK, ("webhooks", true), PATIENCE).await;
     assert!(message.contains(&address.to_string()) && !message.contains("secret"), "{message}");
 
     change("unload").await;
     submit().await;
-    let message = status(&floor, "gateway", OK, ("waiting_jobs", true), PATIENCE).await;
+    let message = status(&cluster, "gateway", OK, ("waiting_jobs", true), PATIENCE).await;
     assert!(message.contains("jobs wait for add"), "{message}");
 
     response.send_replace(200);
     change("load").await;
-    status(&floor, "gateway", OK, ("waiting_jobs", false), PATIENCE).await;
-    status(&floor, "gateway", OK, ("webhooks", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("waiting_jobs", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("webhooks", false), PATIENCE).await;
+}
+
+#[tokio::test]
+async fn status_says_so_where_there_is_no_gateway() {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press")]).await;
+    let status = cluster.lineside("press", &["status"]).await.stdout;
+    assert!(status.lines().any(|line| line.split_whitespace().eq(["gateways", "none"])), "{status}");
 }

@@ -2,82 +2,85 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Floor, PATIENCE, Plan, WrongClock, add_by_http, eventually};
+use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, WrongClock, add_by_http, eventually};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Three machines, one of them with the authority's key.
-async fn plant() -> Floor {
-    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
-    floor.join_all("office", [Plan::up("press"), Plan::node("weld")]).await;
-    floor
+async fn plant() -> TestCluster {
+    let mut cluster = TestCluster::founded(&["add"], Plan::up("office")).await;
+    cluster.join_all("office", [Plan::up("press"), Plan::node("weld")]).await;
+    cluster
 }
 
 #[tokio::test]
 async fn after_company_holidays_every_machine_comes_back_by_itself() {
-    let mut floor = plant().await;
-    let clock = WrongClock::ahead(&floor.path("."), 30 * DAY);
-    floor.watch_at(30 * DAY);
-    floor.restart_all_at_once_as(|plan| clock.on(plan)).await;
-    floor.formed().await;
+    let mut cluster = plant().await;
+    let clock = WrongClock::ahead(&cluster.path("."), 30 * DAY);
+    cluster.watch_at(30 * DAY);
+    cluster.restart_all_at_once_as(|plan| clock.on(plan)).await;
+    cluster.formed().await;
     for name in ["press", "weld"] {
-        floor.member(name).logs(PATIENCE, &["renewed the expired certificate", "this member is back"]).await;
+        cluster
+            .member(name)
+            .logs(PATIENCE, &["renewed the expired certificate", "this member is back"])
+            .await;
     }
-    let mut http = floor.http("press");
+    let mut http = cluster.http("press");
     let sum = add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.unwrap();
     assert!(Addends::new(2.0, 3.0).read(&sum).unwrap().right);
 }
 
 #[tokio::test]
 async fn they_come_back_although_the_authoritys_clock_is_a_month_ahead_at_first() {
-    let mut floor = plant().await;
-    let homes = ["of-all", "of-office"].map(|name| floor.path(name));
+    let mut cluster = plant().await;
+    let homes = ["of-all", "of-office"].map(|name| cluster.path(name));
     homes.iter().for_each(|home| std::fs::create_dir(home).unwrap());
     let right = WrongClock::ahead(&homes[0], 30 * DAY);
     let of_office = WrongClock::ahead(&homes[1], 60 * DAY);
-    floor.watch_at(30 * DAY);
+    cluster.watch_at(30 * DAY);
     let clocks = |plan: Plan| if plan.name() == "office" { of_office.on(plan) } else { right.on(plan) };
-    floor.restart_all_at_once_as(clocks).await;
+    cluster.restart_all_at_once_as(clocks).await;
     // One of them at least has its certificate of that time.
-    floor.member("weld").logs(PATIENCE, &["this member is back"]).await;
+    cluster.member("weld").logs(PATIENCE, &["this member is back"]).await;
     of_office.set_ahead(30 * DAY);
-    floor.formed().await;
+    cluster.formed().await;
 
     // Nor does anybody keep it in mind: a start later finds one cluster again.
     let clocks = |plan: Plan| if plan.name() == "office" { of_office.on(plan) } else { right.on(plan) };
-    floor.restart_all_at_once_as(clocks).await;
-    floor.formed().await;
+    cluster.restart_all_at_once_as(clocks).await;
+    cluster.formed().await;
 }
 
 #[tokio::test]
 async fn a_machine_that_was_revoked_while_it_was_off_stays_out_and_says_so() {
-    let mut floor = plant().await;
-    floor.member_mut("press").kill();
-    let revoked = floor.lineside("office", &["certs", "revoke", "press"]).await;
+    let mut cluster = plant().await;
+    cluster.member_mut("press").kill();
+    let revoked = cluster.lineside("office", &["certs", "revoke", "press"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
 
     // It has not heard of it, and all others refuse it before it could ask.
-    floor.restart("press").await;
-    floor.member("press").logs(PATIENCE, &["ERROR", "this member was revoked"]).await;
-    let mut http = floor.http("press");
+    cluster.restart("press").await;
+    cluster.member("press").logs(PATIENCE, &["ERROR", "this member was revoked"]).await;
+    let mut http = cluster.http("press");
     eventually("it takes no more requests", PATIENCE, async || {
         let answer = add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.map_err(|e| e.to_string())?;
         let text = answer.text();
         if answer.status == 503 && text.contains("revoked") { Ok(()) } else { Err(text) }
     })
     .await;
-    let told = floor.lineside("press", &["status"]).await;
+    let told = cluster.lineside("press", &["status"]).await;
     assert!(told.code != Some(0) && told.stderr.contains("revoked"), "{told:?}");
 }
 
 #[tokio::test]
 async fn where_it_is_not_allowed_a_certificate_that_ended_stays_over() {
     let office = Plan::up("office").set("certs.renew_expired_within", "0s");
-    let mut floor = Floor::founded(&["add"], office).await;
-    floor.join_all("office", [Plan::node("weld")]).await;
-    let clock = WrongClock::ahead(&floor.path("."), 30 * DAY);
-    floor.watch_at(30 * DAY);
-    floor.restart_all_at_once_as(|plan| clock.on(plan)).await;
-    floor.member("weld").logs(PATIENCE, &["ERROR", "does not renew it", "join again"]).await;
-    floor.sees("office", "office", "is alone", |row| row.state == "alive").await;
+    let mut cluster = TestCluster::founded(&["add"], office).await;
+    cluster.join_all("office", [Plan::node("weld")]).await;
+    let clock = WrongClock::ahead(&cluster.path("."), 30 * DAY);
+    cluster.watch_at(30 * DAY);
+    cluster.restart_all_at_once_as(|plan| clock.on(plan)).await;
+    cluster.member("weld").logs(PATIENCE, &["ERROR", "does not renew it", "join again"]).await;
+    cluster.sees("office", "office", "is alone", |row| row.state == "alive").await;
 }

@@ -1,6 +1,6 @@
 //! An input that ends the process that runs it: its model then has processes of its own, and nobody else feels it.
 
-use lineside_tests::{Floor, Http, HttpAnswer, PATIENCE, Plan, eventually};
+use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 
 /// Has no quotient: the processor ends whoever asks for it.
@@ -18,8 +18,8 @@ fn told(answer: &HttpAnswer) -> (Value, Value) {
 }
 
 /// Sends it as clients do that do not hear: again and again, with others between that can be answered.
-async fn insist(floor: &Floor, times: usize) {
-    let mut http = floor.http("gateway");
+async fn insist(cluster: &TestCluster, times: usize) {
+    let mut http = cluster.http("gateway");
     for _ in 0..times {
         let answer = divide(&mut http, DEADLY).await;
         assert_eq!(told(&answer), ("INFERENCE_FAILED".into(), false.into()), "{}", answer.text());
@@ -31,61 +31,61 @@ async fn insist(floor: &Floor, times: usize) {
 
 #[tokio::test]
 async fn an_input_that_ends_its_process_ends_each_node_once_at_most_and_then_harms_nobody() {
-    let mut floor = Floor::empty(&["add", "divide"]).await;
-    floor.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
-    let answer = divide(&mut floor.http("gateway"), DEADLY).await;
+    let mut cluster = TestCluster::empty(&["add", "divide"]).await;
+    cluster.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
+    let answer = divide(&mut cluster.http("gateway"), DEADLY).await;
     assert_eq!(told(&answer), ("LOST".into(), false.into()), "{}", answer.text());
 
     // As a supervisor does.
     for name in ["press", "weld"] {
-        floor.member_mut(name).ended(PATIENCE).await;
-        floor.restart(name).await;
-        let log = floor.member(name).logs(PATIENCE, &["ran when this node's process died"]).await;
+        cluster.member_mut(name).ended(PATIENCE).await;
+        cluster.restart(name).await;
+        let log = cluster.member(name).logs(PATIENCE, &["ran when this node's process died"]).await;
         assert!(log.contains("divide"), "{log}");
     }
-    floor.formed().await;
-    let load = floor.load(2, 2).await;
-    insist(&floor, 20).await;
+    cluster.formed().await;
+    let load = cluster.load(2, 2).await;
+    insist(&cluster, 20).await;
     load.answers(100).await;
     load.end().await.assert_nothing_lost();
     for name in ["press", "weld"] {
-        assert!(floor.member_mut(name).runs(), "{name} died again");
+        assert!(cluster.member_mut(name).runs(), "{name} died again");
     }
 
     // Both nodes say so, whichever of them met it, and do not forget it.
-    floor.restart("press").await;
-    floor.formed().await;
-    let listed = floor.lineside("press", &["models"]).await;
+    cluster.restart("press").await;
+    cluster.formed().await;
+    let listed = cluster.lineside("press", &["models"]).await;
     for name in ["press", "weld"] {
         let words = format!("{name}: an input crashed its process (signal 8, SIGFPE)");
         assert!(listed.stdout.contains(&words), "{}", listed.stdout);
     }
     assert_eq!(listed.stdout.matches("its process").count(), 2, "{}", listed.stdout);
-    insist(&floor, 1).await;
+    insist(&cluster, 1).await;
 }
 
 #[tokio::test]
 async fn a_node_that_never_met_the_input_is_told_of_it_in_time() {
-    let mut floor = Floor::empty(&["add", "divide"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
-    divide(&mut floor.http("gateway"), DEADLY).await;
-    floor.member_mut("press").ended(PATIENCE).await;
-    floor.start(Plan::node("weld")).await;
-    floor.restart("press").await;
-    floor.formed().await;
+    let mut cluster = TestCluster::empty(&["add", "divide"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
+    divide(&mut cluster.http("gateway"), DEADLY).await;
+    cluster.member_mut("press").ended(PATIENCE).await;
+    cluster.start(Plan::node("weld")).await;
+    cluster.restart("press").await;
+    cluster.formed().await;
     let is_isolated = |row: &lineside_wire::MemberRow| {
         let models = row.member.iter().flat_map(|member| &member.models);
         models
             .filter_map(|model| model.engine.as_ref()?.isolation.as_ref())
             .any(|isolation| isolation.is_hearsay)
     };
-    floor.sees("gateway", "weld", "isolates what ended press", is_isolated).await;
-    floor.member_mut("press").kill();
+    cluster.sees("gateway", "weld", "isolates what ended press", is_isolated).await;
+    cluster.member_mut("press").kill();
     eventually("weld answers", PATIENCE, async || {
-        let answer = divide(&mut floor.http("gateway"), [7, 2]).await;
+        let answer = divide(&mut cluster.http("gateway"), [7, 2]).await;
         if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
     })
     .await;
-    insist(&floor, 3).await;
-    assert!(floor.member_mut("weld").runs());
+    insist(&cluster, 3).await;
+    assert!(cluster.member_mut("weld").runs());
 }

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use lineside_client::{JobError, JobStatus, NewJob};
-use lineside_tests::{Addends, Floor, Http, HttpAnswer, PATIENCE, Plan, WrongClock, eventually};
+use lineside_tests::{Addends, Http, HttpAnswer, PATIENCE, Plan, TestCluster, WrongClock, eventually};
+use lineside_wire::wall_clock;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -49,11 +50,11 @@ async fn ended(http: &mut Http, path: &str) -> Value {
 
 #[tokio::test]
 async fn a_killed_gateway_loses_no_job_that_got_a_receipt() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("hall").set("jobs.disk_free_percent", 0)]).await;
-    floor.formed().await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("hall").set("jobs.disk_free_percent", 0)]).await;
+    cluster.formed().await;
     let callers = (0..CALLERS).map(|caller| {
-        let mut http = floor.http("hall");
+        let mut http = cluster.http("hall");
         async move {
             let mut taken = Vec::new();
             for number in (caller..JOBS).step_by(CALLERS) {
@@ -65,11 +66,11 @@ async fn a_killed_gateway_loses_no_job_that_got_a_receipt() {
     let mut tasks = tokio::task::JoinSet::new();
     callers.for_each(|caller| drop(tasks.spawn(caller)));
     let taken: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
-    floor.member_mut("hall").kill();
+    cluster.member_mut("hall").kill();
     assert_eq!(taken.iter().map(|(_, path)| path).collect::<BTreeSet<_>>().len(), JOBS);
 
-    floor.restart("hall").await;
-    let mut http = floor.http("hall");
+    cluster.restart("hall").await;
+    let mut http = cluster.http("hall");
     let mut twice = 0;
     for (number, path) in taken {
         let job = ended(&mut http, &path).await;
@@ -86,10 +87,11 @@ async fn a_killed_gateway_loses_no_job_that_got_a_receipt() {
 
 #[tokio::test]
 async fn every_gateway_answers_for_every_job_while_its_keeper_is_there() {
-    let mut floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.join_all("press", [Plan::up("weld").set("jobs.disk_free_percent", 0)]).await;
-    let mut press = floor.http("press");
-    let path = hand_in(&mut floor.http("weld"), 7).await;
+    let mut cluster =
+        TestCluster::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.join_all("press", [Plan::up("weld").set("jobs.disk_free_percent", 0)]).await;
+    let mut press = cluster.http("press");
+    let path = hand_in(&mut cluster.http("weld"), 7).await;
     let job = ended(&mut press, &path).await;
     assert_eq!(job["output"]["outputs"][0]["data"], json!([8.0]));
     assert_eq!(get(&mut press, &format!("{path}/output")).await.json(), job["output"]);
@@ -97,37 +99,37 @@ async fn every_gateway_answers_for_every_job_while_its_keeper_is_there() {
     assert_eq!((&listed["results"][0]["id"], &listed["missing"]), (&job["id"], &json!([])), "{listed}");
 
     let id = job["id"].as_str().unwrap();
-    let shown = floor.lineside("press", &["jobs", id, "--watch", "-o", "json"]).await;
+    let shown = cluster.lineside("press", &["jobs", id, "--watch", "-o", "json"]).await;
     assert_eq!(shown.code, Some(0), "{}", shown.stderr);
     assert_eq!(serde_json::from_str::<Value>(&shown.stdout).unwrap()["output"], job["output"]);
     let asked = ["jobs", "submit", "add", r#"{"a":[1.0],"b":[2.0]}"#, "--watch"];
-    let submitted = floor.lineside("press", &asked).await;
+    let submitted = cluster.lineside("press", &asked).await;
     assert_eq!(submitted.code, Some(0), "{}", submitted.stderr);
     assert!(submitted.stdout.contains("succeeded"), "{}", submitted.stdout);
-    let wrong = floor.lineside("press", &["jobs", "submit", "add", r#"{"a":[1.0]}"#, "--watch"]).await;
+    let wrong = cluster.lineside("press", &["jobs", "submit", "add", r#"{"a":[1.0]}"#, "--watch"]).await;
     assert_eq!(wrong.code, Some(1), "{wrong:?}");
-    let again = floor.lineside("press", &["jobs", "retry", "--all"]).await;
+    let again = cluster.lineside("press", &["jobs", "retry", "--all"]).await;
     assert_eq!(again.stdout, "1 jobs run again\n", "it fails again, and is run once: {again:?}");
 
-    floor.member_mut("weld").kill();
+    cluster.member_mut("weld").kill();
     let off = get(&mut press, &path).await;
     assert_eq!(off.status, 503, "{}", off.text());
     assert!(off.text().contains("weld") && off.header("retry-after").is_some(), "{}", off.text());
     assert_eq!(get(&mut press, "/v1/predictions").await.json()["missing"], json!(["weld"]));
-    floor.restart("weld").await;
+    cluster.restart("weld").await;
     assert_eq!(ended(&mut press, &path).await["id"], job["id"]);
 }
 
 #[tokio::test]
 async fn a_key_names_one_request_however_often_it_is_sent() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.formed().await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.formed().await;
     let path = "/v2/models/add/infer";
     let named = [LATER, ("idempotency-key", "part-4711")];
     let body = sum(1).to_string();
     // While the first request is still being sent, nobody can say what it is.
-    let mut first = TcpStream::connect(floor.member("press").http_address()).await.unwrap();
+    let mut first = TcpStream::connect(cluster.member("press").http_address()).await.unwrap();
     let length = body.len();
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: line\r\nPrefer: respond-async\r\nIdempotency-Key: part-4711\r\n\
@@ -137,7 +139,7 @@ async fn a_key_names_one_request_however_often_it_is_sent() {
     let mut goes_on = [0; 25];
     first.read_exact(&mut goes_on).await.unwrap();
     assert_eq!(&goes_on, b"HTTP/1.1 100 Continue\r\n\r\n");
-    let mut http = floor.http("press");
+    let mut http = cluster.http("press");
     let early = http.post(path, &named, body.as_bytes()).await.unwrap();
     assert_eq!(
         (early.status, &early.json()["code"]),
@@ -159,19 +161,20 @@ async fn a_key_names_one_request_however_often_it_is_sent() {
         "{}",
         other.text()
     );
-    floor.member_mut("press").kill();
-    floor.restart("press").await;
-    floor.formed().await;
-    let after = floor.http("press").post(path, &named, body.as_bytes()).await.unwrap();
+    cluster.member_mut("press").kill();
+    cluster.restart("press").await;
+    cluster.formed().await;
+    let after = cluster.http("press").post(path, &named, body.as_bytes()).await.unwrap();
     assert_eq!(after.header("location"), Some(id.as_str()));
 }
 
 #[tokio::test]
 async fn files_and_batches_are_the_same_at_every_gateway() {
-    let mut floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.join_all("press", [Plan::up("weld").set("jobs.disk_free_percent", 0)]).await;
-    let mut press = floor.http("press");
-    let mut weld = floor.http("weld");
+    let mut cluster =
+        TestCluster::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.join_all("press", [Plan::up("weld").set("jobs.disk_free_percent", 0)]).await;
+    let mut press = cluster.http("press");
+    let mut weld = cluster.http("weld");
     let line = |number: usize| {
         json!({"custom_id": number.to_string(), "url": "/v2/models/add/infer", "body": sum(number)})
             .to_string()
@@ -209,10 +212,10 @@ async fn files_and_batches_are_the_same_at_every_gateway() {
 
 #[tokio::test]
 async fn a_program_hands_in_a_job_goes_away_and_gets_its_answer() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.formed().await;
-    let jobs = floor.client(&["press"]).await.jobs();
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.formed().await;
+    let jobs = cluster.client(&["press"]).await.jobs();
     let job = jobs.submit(NewJob::new("add").input("a", [1.0]).input("b", [2.0]).priority(1)).await.unwrap();
     // Another connection of the same program.
     let sums: Value = jobs.result(&job.id).await.unwrap();
@@ -228,7 +231,7 @@ async fn a_program_hands_in_a_job_goes_away_and_gets_its_answer() {
     let before = jobs.list_behind(&latest).await.unwrap().unwrap();
     assert_eq!((before.results.len(), &before.results[0].id), (1, &job.id));
     assert_eq!(jobs.list(9, Some(JobStatus::Failed)).await.unwrap().results.len(), 1);
-    let later = std::time::SystemTime::now() + Duration::from_secs(3600);
+    let later = wall_clock() + Duration::from_secs(3600);
     let waits =
         jobs.submit(NewJob::new("add").input("a", [1.0]).input("b", [2.0]).not_before(later)).await.unwrap();
     assert_eq!(jobs.cancel(&waits.id).await.unwrap().status, JobStatus::Canceled);
@@ -239,11 +242,12 @@ async fn a_program_hands_in_a_job_goes_away_and_gets_its_answer() {
 
 #[tokio::test]
 async fn a_revoked_key_has_no_job_waiting_any_more() {
-    let mut floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.formed().await;
-    let made = floor.lineside("press", &["keys", "create", "--name", "camera"]).await;
+    let mut cluster =
+        TestCluster::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.formed().await;
+    let made = cluster.lineside("press", &["keys", "create", "--name", "camera"]).await;
     let key = made.stdout.split_whitespace().next().unwrap_or_else(|| panic!("{made:?}")).to_owned();
-    let mut http = floor.http("press");
+    let mut http = cluster.http("press");
     let later = [LATER, ("not-before", "2099-12-24T06:00:00Z")];
     let body = sum(1).to_string();
     let taken = eventually("the key is known", PATIENCE, async || {
@@ -254,10 +258,10 @@ async fn a_revoked_key_has_no_job_waiting_any_more() {
     })
     .await;
     let others = http.post("/v2/models/add/infer", &later, body.as_bytes()).await.unwrap().json();
-    let revoked = floor.lineside("press", &["keys", "revoke", "camera"]).await;
+    let revoked = cluster.lineside("press", &["keys", "revoke", "camera"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     let status = async |job: &Value| {
-        let shown = floor.lineside("press", &["jobs", job["id"].as_str().unwrap(), "-o", "json"]).await;
+        let shown = cluster.lineside("press", &["jobs", job["id"].as_str().unwrap(), "-o", "json"]).await;
         serde_json::from_str::<Value>(&shown.stdout).unwrap_or_else(|_| panic!("{shown:?}"))["status"].clone()
     };
     eventually("its job is cancelled", PATIENCE, async || {
@@ -271,9 +275,10 @@ async fn a_revoked_key_has_no_job_waiting_any_more() {
 #[tokio::test]
 async fn who_was_off_for_a_month_runs_nothing_twice() {
     const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
-    let mut floor = Floor::founded(&["slow-add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
-    floor.formed().await;
-    let mut http = floor.http("press");
+    let mut cluster =
+        TestCluster::founded(&["slow-add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    cluster.formed().await;
+    let mut http = cluster.http("press");
     let mut slow = async |about: Duration| {
         let addends = Addends::new(2.0, 3.0).slowly(about);
         let (body, json_length) = addends.body();
@@ -290,18 +295,18 @@ async fn who_was_off_for_a_month_runs_nothing_twice() {
         if job["status"] == "processing" { Ok(()) } else { Err(job.to_string()) }
     })
     .await;
-    floor.member_mut("press").kill();
+    cluster.member_mut("press").kill();
 
     // A machine that was off has booted anew. Within one boot, a month would be a jump of the clock.
-    let saved_clock = floor.member_mut("press").data().join("jobs/clock");
+    let saved_clock = cluster.member_mut("press").data().join("jobs/clock");
     let mut saved: Value = serde_json::from_slice(&std::fs::read(&saved_clock).unwrap()).unwrap();
     saved["boot_id"] = json!("an earlier boot");
     std::fs::write(saved_clock, saved.to_string()).unwrap();
-    let clock = WrongClock::ahead(&floor.path("."), MONTH);
+    let clock = WrongClock::ahead(&cluster.path("."), MONTH);
 
-    floor.watch_at(MONTH);
-    floor.restart_as("press", |plan| clock.on(plan)).await;
-    let mut http = floor.http("press");
+    cluster.watch_at(MONTH);
+    cluster.restart_as("press", |plan| clock.on(plan)).await;
+    let mut http = cluster.http("press");
     let left = ended(&mut http, &runs).await;
     assert_eq!((&left["status"], &left["attempts"]), (&json!("failed"), &json!(1)), "{left}");
     assert!(left["error"].as_str().unwrap().contains("whether it was done is not known"), "{left}");
@@ -310,18 +315,18 @@ async fn who_was_off_for_a_month_runs_nothing_twice() {
 }
 
 /// Calls that the only member works on.
-async fn calls(floor: &Floor) -> Result<u32, String> {
-    Ok(floor.seen_by("press").await?.members[0].in_flight)
+async fn calls(cluster: &TestCluster) -> Result<u32, String> {
+    Ok(cluster.seen_by("press").await?.members[0].in_flight)
 }
 
 #[tokio::test]
 async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     // Two seconds of the model's time can take minutes beside other clusters.
-    let mut floor = Floor::alone(&["echo", "slow-add"]).await;
+    let mut cluster = TestCluster::alone(&["echo", "slow-add"]).await;
     let plan = Plan::up("press").set("jobs.disk_free_percent", 0).bears_full_disk();
-    floor.start(plan).await;
-    floor.formed().await;
-    let mut http = floor.http("press");
+    cluster.start(plan).await;
+    cluster.formed().await;
+    let mut http = cluster.http("press");
     let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
     let (slow, json_length) = addends.body();
     let headers = [LATER, ("inference-header-content-length", &*json_length.to_string())];
@@ -330,7 +335,7 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     eventually("it runs", PATIENCE, async || {
         let job = http.get(&runs).await.map_err(|error| error.to_string())?.json();
         let is_over = job["completed_at"].is_string();
-        if is_over || calls(&floor).await? > 0 { Ok(()) } else { Err(job.to_string()) }
+        if is_over || calls(&cluster).await? > 0 { Ok(()) } else { Err(job.to_string()) }
     })
     .await;
     // Long enough for a file of its own.
@@ -340,17 +345,17 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     let at_once = http.post(path, &[], body.as_bytes()).await.unwrap();
     let usual = at_once.status;
 
-    floor.member("press").fill_disk(true);
+    cluster.member("press").fill_disk(true);
     let full = http.post(path, &[LATER], body.as_bytes()).await.unwrap();
     assert_eq!((full.status, &full.json()["code"]), (503, &json!("STORE_FULL")), "{}", full.text());
     assert_eq!(http.post(path, &[], body.as_bytes()).await.unwrap().status, usual);
     // What ends meanwhile is not run again for it.
-    eventually("the job that ran has its result", PATIENCE, async || match calls(&floor).await? {
+    eventually("the job that ran has its result", PATIENCE, async || match calls(&cluster).await? {
         0 => Ok(()),
         calls => Err(format!("{calls} calls run")),
     })
     .await;
-    floor.member("press").fill_disk(false);
+    cluster.member("press").fill_disk(false);
     let job = ended(&mut http, &runs).await;
     assert_eq!((&job["status"], &job["attempts"]), (&json!("succeeded"), &json!(1)), "{job}");
     let taken = http.post(path, &[LATER], body.as_bytes()).await.unwrap();
@@ -359,12 +364,12 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
 
 #[tokio::test]
 async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
-    let mut floor = Floor::empty(&["slow-add"]).await;
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
     let nodes = ["press", "weld"];
-    floor.start_all(nodes.map(Plan::node)).await;
-    floor.start(Plan::gateway("hall").set("jobs.disk_free_percent", 0)).await;
-    floor.formed().await;
-    let mut http = floor.http("hall");
+    cluster.start_all(nodes.map(Plan::node)).await;
+    cluster.start(Plan::gateway("hall").set("jobs.disk_free_percent", 0)).await;
+    cluster.formed().await;
+    let mut http = cluster.http("hall");
     let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
     let (body, json_length) = addends.body();
     let json_length = json_length.to_string();
@@ -372,23 +377,23 @@ async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
     let taken = http.post(&addends.path(), &headers, &body).await.unwrap();
     let path = taken.header("location").unwrap().to_owned();
     let busy = eventually("a node runs it", PATIENCE, async || {
-        let members = floor.seen_by("hall").await?.members;
+        let members = cluster.seen_by("hall").await?.members;
         let busy = members.into_iter().find(|row| row.in_flight > 0);
         busy.map(|row| row.name).ok_or_else(|| "none".to_owned())
     })
     .await;
-    floor.member_mut(&busy).pause();
+    cluster.member_mut(&busy).pause();
     let job = ended(&mut http, &path).await;
     let other = nodes.into_iter().find(|name| *name != busy).unwrap();
     assert_eq!(
         (&job["status"], &job["node"]),
-        (&json!("succeeded"), &json!(floor.member(other).node().to_string()))
+        (&json!("succeeded"), &json!(cluster.member(other).node().to_string()))
     );
     let output = get(&mut http, &format!("{path}/output")).await;
-    floor.member_mut(&busy).resume();
+    cluster.member_mut(&busy).resume();
     // The late answer changes nothing.
     eventually("the stalled node is back", PATIENCE, async || {
-        let members = floor.seen_by("hall").await?.members;
+        let members = cluster.seen_by("hall").await?.members;
         let is_back = members.iter().any(|row| row.name == busy && row.state == "alive");
         if is_back { Ok(()) } else { Err("not alive".to_owned()) }
     })

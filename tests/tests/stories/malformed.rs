@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Floor, Outsider, add_by_http};
+use lineside_tests::{Addends, Outsider, TestCluster, add_by_http};
 use lineside_wire::{Empty, FrameHead, FrameKind, Role, method};
 use tokio::time::timeout;
 
@@ -44,11 +44,11 @@ fn malformed() -> Vec<(&'static str, Vec<u8>)> {
 
 #[tokio::test]
 async fn malformed_frames_end_their_stream_and_nothing_else() {
-    let mut floor = Floor::with_nodes(["press"]).await;
-    let stranger = Outsider::new(floor.identity(Role::Client));
-    let neighbour = Outsider::new(floor.identity(Role::Client));
+    let mut cluster = TestCluster::with_nodes(["press"]).await;
+    let stranger = Outsider::new(cluster.identity(Role::Client));
+    let neighbour = Outsider::new(cluster.identity(Role::Client));
     for name in ["press", "gateway"] {
-        let address = floor.member(name).address();
+        let address = cluster.member(name).address();
         for (what, bytes) in malformed() {
             let (_endpoint, connection) = stranger.bare(address).await;
             let (mut send, mut receive) = connection.open_bi().await.unwrap();
@@ -61,10 +61,10 @@ async fn malformed_frames_end_their_stream_and_nothing_else() {
             connection.close(0_u32.into(), b"");
             let _: Empty = neighbour.ask(address, method::PING, &Empty {}).await.unwrap();
         }
-        assert!(floor.member_mut(name).runs());
-        assert!(!floor.member(name).log().contains("panicked"), "{}", floor.member(name).log());
+        assert!(cluster.member_mut(name).runs());
+        assert!(!cluster.member(name).log().contains("panicked"), "{}", cluster.member(name).log());
     }
     let addends = Addends::new(2.0, 3.0);
-    let answer = add_by_http(&mut floor.http("gateway"), addends, &[]).await.unwrap();
+    let answer = add_by_http(&mut cluster.http("gateway"), addends, &[]).await.unwrap();
     assert!(addends.read(&answer).unwrap().right);
 }

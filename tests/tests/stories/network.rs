@@ -5,63 +5,69 @@
 use std::{net::SocketAddrV4, time::Duration};
 
 use lineside_certs::{Authority, IDENTITY_DIRECTORY, Identity, Subject};
-use lineside_lab::relay::Weather;
-use lineside_tests::{Floor, Load, PATIENCE, Plan, Record, Tally, eventually};
-use lineside_wire::{ClusterId, NodeId, Role};
+use lineside_lab::relay::LinkFaults;
+use lineside_tests::{Load, PATIENCE, Plan, Record, Tally, TestCluster, eventually};
+use lineside_wire::{ClusterId, NodeId, Role, wall_clock};
 use tokio::{net::UdpSocket, time::sleep};
 
 const MEMBERS: [&str; 3] = ["press", "weld", "paint"];
 
 /// Three nodes and a gateway, each behind a relay.
-async fn relayed(models: &[&str]) -> Floor {
-    let mut floor = Floor::empty(models).await;
+async fn relayed(models: &[&str]) -> TestCluster {
+    let mut fixture = TestCluster::empty(models).await;
     let nodes = MEMBERS.map(|name| Plan::node(name).behind_relay());
-    floor.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
-    floor
+    fixture.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
+    fixture
 }
 
 /// Ends the load: all was answered, and rightly, by nodes of the floor.
-async fn all_answered(floor: &Floor, load: Load) -> Tally {
+async fn all_answered(fixture: &TestCluster, load: Load) -> Tally {
     let tally = load.end().await;
     tally.assert_nothing_lost();
-    floor.assert_ours(&tally);
+    fixture.assert_ours(&tally);
     tally
 }
 
 #[tokio::test]
 async fn in_bad_weather_everything_is_answered_and_rightly() {
-    let mut floor = relayed(&["add"]).await;
-    let load = floor.load(4, 4).await;
+    let mut fixture = relayed(&["add"]).await;
+    let load = fixture.load(4, 4).await;
     load.answers(50).await;
 
     let delay = Duration::from_millis(1);
     let jitter = Duration::from_millis(8);
-    floor.weather_everywhere(Weather { loss: 0.05, duplicates: 0.05, delay, jitter, ..Weather::FAIR });
+    fixture.weather_everywhere(LinkFaults {
+        loss: 0.05,
+        duplicates: 0.05,
+        delay,
+        jitter,
+        ..LinkFaults::FAIR
+    });
     load.answers(300).await;
-    let rain = floor.packets();
+    let rain = fixture.packets();
     assert!(0 < rain.lost && 0 < rain.doubled, "{rain:?}");
 
-    floor.weather_everywhere(Weather { damage: 0.01, ..Weather::FAIR });
-    eventually("packets are damaged", PATIENCE, async || match floor.packets().damaged {
+    fixture.weather_everywhere(LinkFaults { damage: 0.01, ..LinkFaults::FAIR });
+    eventually("packets are damaged", PATIENCE, async || match fixture.packets().damaged {
         damaged if damaged > 3 => Ok(()),
         damaged => Err(format!("{damaged} so far")),
     })
     .await;
     load.answers(100).await;
-    all_answered(&floor, load).await;
+    all_answered(&fixture, load).await;
 }
 
 #[tokio::test]
 async fn a_path_that_takes_short_packets_only_carries_large_tensors() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut fixture = TestCluster::empty(&["add"]).await;
     let nodes = ["press", "weld"].map(|name| Plan::node(name).behind_relay());
-    floor.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
-    let load = floor.load(2, 2).await;
+    fixture.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
+    let load = fixture.load(2, 2).await;
     load.answers(20).await;
 
     // The paths are known to take more by now, or soon will be: what is longer vanishes without a word.
-    floor.weather_everywhere(Weather { bytes_max: 1200, ..Weather::FAIR });
-    let mut http = floor.http("gateway");
+    fixture.weather_everywhere(LinkFaults { bytes_max: 1200, ..LinkFaults::FAIR });
+    let mut http = fixture.http("gateway");
     for _ in 0..6 {
         let answer = http.post("/v2/models/add/infer", &[], large_sum().as_bytes()).await.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
@@ -69,8 +75,8 @@ async fn a_path_that_takes_short_packets_only_carries_large_tensors() {
         assert!(sums.len() == LARGE && sums.iter().all(|sum| sum == 3.0), "{} sums", sums.len());
     }
     load.answers(50).await;
-    assert!(0 < floor.packets().too_long, "no packet was too long: {:?}", floor.packets());
-    all_answered(&floor, load).await;
+    assert!(0 < fixture.packets().too_long, "no packet was too long: {:?}", fixture.packets());
+    all_answered(&fixture, load).await;
 }
 
 /// Elements of a large tensor: 80 kB.
@@ -83,48 +89,48 @@ fn large_sum() -> String {
 
 #[tokio::test]
 async fn nothing_is_lost_when_a_link_is_open_one_way_only() {
-    let floor = relayed(&["add"]).await;
-    let gateway = floor.member("gateway").http_address();
+    let fixture = relayed(&["add"]).await;
+    let gateway = fixture.member("gateway").http_address();
     let load = Load::per_second(50, gateway, 10, None);
-    let weld = floor.member("weld").node();
+    let weld = fixture.member("weld").node();
     load.answers_of(weld, 10).await;
-    for (towards, back) in [(Weather::CUT, Weather::FAIR), (Weather::FAIR, Weather::CUT)] {
-        floor.weather("weld", towards, back);
+    for (towards, back) in [(LinkFaults::CUT, LinkFaults::FAIR), (LinkFaults::FAIR, LinkFaults::CUT)] {
+        fixture.link_faults("weld", towards, back);
         load.answers(150).await;
-        floor.weather("weld", Weather::FAIR, Weather::FAIR);
+        fixture.link_faults("weld", LinkFaults::FAIR, LinkFaults::FAIR);
         load.answers_of(weld, 5).await;
     }
-    all_answered(&floor, load).await;
+    all_answered(&fixture, load).await;
 }
 
 #[tokio::test]
 async fn nothing_is_lost_when_a_node_falls_silent_and_it_comes_back_by_itself() {
-    let floor = relayed(&["add"]).await;
-    let gateway = floor.member("gateway").http_address();
+    let fixture = relayed(&["add"]).await;
+    let gateway = fixture.member("gateway").http_address();
     let load = Load::per_second(50, gateway, 10, None);
-    let weld = floor.member("weld").node();
+    let weld = fixture.member("weld").node();
     load.answers_of(weld, 10).await;
 
     // No packet says that it is gone: neither a reset nor a goodbye.
-    floor.weather("weld", Weather::CUT, Weather::CUT);
+    fixture.link_faults("weld", LinkFaults::CUT, LinkFaults::CUT);
     load.answers(50).await;
-    floor.sees("gateway", "weld", "is down", |row| row.state == "down").await;
+    fixture.sees("gateway", "weld", "is down", |row| row.state == "down").await;
     load.answers(50).await;
 
-    floor.weather("weld", Weather::FAIR, Weather::FAIR);
+    fixture.link_faults("weld", LinkFaults::FAIR, LinkFaults::FAIR);
     for watcher in ["gateway", "press", "paint"] {
-        floor.sees(watcher, "weld", "is alive", |row| row.state == "alive").await;
+        fixture.sees(watcher, "weld", "is alive", |row| row.state == "alive").await;
     }
     load.answers_of(weld, 5).await;
-    all_answered(&floor, load).await;
+    all_answered(&fixture, load).await;
 }
 
 #[tokio::test]
 async fn no_step_of_a_sequence_is_run_twice_whatever_happens_to_its_packets() {
-    let mut floor = Floor::empty(&["add", "accumulate"]).await;
+    let mut fixture = TestCluster::empty(&["add", "accumulate"]).await;
     let nodes = ["press", "weld"].map(|name| Plan::node(name).behind_relay());
-    floor.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
-    let gateway = floor.member("gateway").http_address();
+    fixture.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
+    let gateway = fixture.member("gateway").http_address();
     let load = Load::per_second(20, gateway, 2, None).and_sequences(gateway, 6);
     let steps = |more: u64, load: &Load| {
         let so_far = load.ledger().sums(tokio::time::Instant::now());
@@ -134,23 +140,23 @@ async fn no_step_of_a_sequence_is_run_twice_whatever_happens_to_its_packets() {
     load.until_sums("steps in fair weather", |sums| steps_of(sums) >= wanted).await;
 
     let jitter = Duration::from_millis(10);
-    floor.weather_everywhere(Weather { loss: 0.05, duplicates: 0.1, jitter, ..Weather::FAIR });
+    fixture.weather_everywhere(LinkFaults { loss: 0.05, duplicates: 0.1, jitter, ..LinkFaults::FAIR });
     let wanted = steps(100, &load);
     load.until_sums("steps in bad weather", |sums| steps_of(sums) >= wanted).await;
 
     // It stands still with steps that it has read and not answered, and goes on with them later.
-    floor.member_mut("weld").pause();
+    fixture.member_mut("weld").pause();
     sleep(Duration::from_millis(1500)).await;
-    floor.member_mut("weld").resume();
+    fixture.member_mut("weld").resume();
     let wanted = steps(60, &load);
     load.until_sums("steps after a standstill", |sums| steps_of(sums) >= wanted).await;
 
-    floor.member_mut("weld").kill();
+    fixture.member_mut("weld").kill();
     let wanted = steps(60, &load);
     load.until_sums("steps of the node that is left", |sums| steps_of(sums) >= wanted).await;
     let ledger = load.ledger().clone();
     // Looks for steps that were run twice, too. Errors there may be, with a name each.
-    all_answered(&floor, load).await;
+    all_answered(&fixture, load).await;
     let sums = ledger.sums(tokio::time::Instant::now());
     assert_eq!(sums.lost, 0, "{sums}\n{:?}", ledger.complaints());
 }
@@ -161,19 +167,19 @@ fn steps_of(sums: &lineside_lab::ledger::Sums) -> u64 {
 
 #[tokio::test]
 async fn records_of_another_cluster_are_ignored_and_nobody_dials_there() {
-    let mut floor = Floor::empty(&["add"]).await;
-    let other = Authority::create(&floor.path("other-ca"), "other", std::time::SystemTime::now()).unwrap();
-    let issued = other.issue(&Subject::new(Role::Node, "alien"), std::time::SystemTime::now()).unwrap();
-    let alien = floor.path("alien-data");
+    let mut fixture = TestCluster::empty(&["add"]).await;
+    let other = Authority::create(&fixture.path("other-ca"), "other", wall_clock()).unwrap();
+    let issued = other.issue(&Subject::new(Role::Node, "alien"), wall_clock()).unwrap();
+    let alien = fixture.path("alien-data");
     Identity::store(&alien.join(IDENTITY_DIRECTORY), &issued).unwrap();
-    floor.start(Plan::up("alien").in_directory(alien).by_mdns()).await;
+    fixture.start(Plan::up("alien").in_directory(alien).by_mdns()).await;
     for plan in [Plan::node("press"), Plan::gateway("gateway")] {
-        floor.start(plan.by_mdns()).await;
+        fixture.start(plan.by_mdns()).await;
     }
-    let mut http = floor.http("gateway");
+    let mut http = fixture.http("gateway");
     eventually("two of one cluster found each other, and no third", PATIENCE, async || {
         let answer = http.get("/readyz").await.map_err(|error| error.to_string())?;
-        let rows = floor.seen_by("gateway").await?.members;
+        let rows = fixture.seen_by("gateway").await?.members;
         let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
         if answer.status == 200 && names == ["gateway", "press"] { Ok(()) } else { Err(format!("{names:?}")) }
     })
@@ -187,7 +193,7 @@ async fn records_of_another_cluster_are_ignored_and_nobody_dials_there() {
     // The same member of a foreign cluster, and then of ours: only the second one is dialled, which shows that the first
     // one was heard, by the same daemon and before.
     hint(foreign, &theirs).announce().await;
-    let record = Record { node: NodeId::from_bytes([0x7b; 16]), ..hint(floor.cluster(), &ours) };
+    let record = Record { node: NodeId::from_bytes([0x7b; 16]), ..hint(fixture.cluster(), &ours) };
     eventually("a record of our cluster is dialled", PATIENCE, async || {
         hint(foreign, &theirs).announce().await;
         record.announce().await;
@@ -200,7 +206,7 @@ async fn records_of_another_cluster_are_ignored_and_nobody_dials_there() {
     let count = told.lines().find_map(|line| line.strip_prefix(name));
     assert!(count.is_some_and(|count| count != "0"), "not counted: {told}");
     assert!(!theirs.has_heard(), "somebody dialled where a foreign record led");
-    let rows = floor.seen_by("gateway").await.unwrap().members;
+    let rows = fixture.seen_by("gateway").await.unwrap().members;
     assert_eq!(rows.len(), 2, "nobody is a member because a record says so: {rows:?}");
 }
 

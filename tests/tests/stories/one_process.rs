@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_tests::{Floor, Http, HttpAnswer, PATIENCE, Plan, eventually};
+use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
@@ -117,10 +117,10 @@ fn lasting(answer: &HttpAnswer) -> (u16, BTreeMap<String, String>, Vec<u8>) {
 
 #[tokio::test]
 async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
-    let mut floor = Floor::empty(&["echo", "echo-bf16"]).await;
-    floor.start_all([Plan::up("press"), Plan::gateway("gateway")]).await;
-    let mut here = floor.http("press");
-    let mut there = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["echo", "echo-bf16"]).await;
+    cluster.start_all([Plan::up("press"), Plan::gateway("gateway")]).await;
+    let mut here = cluster.http("press");
+    let mut there = cluster.http("gateway");
     for http in [&mut here, &mut there] {
         // One that has just started still looks for members that may have a model.
         eventually("every member is known", PATIENCE, async || {
@@ -156,18 +156,18 @@ async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
 
 #[tokio::test]
 async fn a_cordoned_member_and_one_without_the_model_ask_others() {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::up("press"), Plan::node("weld")]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::up("press"), Plan::node("weld")]).await;
     let sum = lineside_tests::Addends::new(2.0, 3.0);
-    let mut http = floor.http("press");
-    let press = floor.member("press").node();
+    let mut http = cluster.http("press");
+    let press = cluster.member("press").node();
     for _ in 0..10 {
         let answer = lineside_tests::add_by_http(&mut http, sum, &[]).await.unwrap();
         assert_eq!(sum.read(&answer).unwrap().node, press, "it is idle, and no way is shorter");
     }
-    let cordoned = floor.lineside("press", &["cordon"]).await;
+    let cordoned = cluster.lineside("press", &["cordon"]).await;
     assert_eq!(cordoned.code, Some(0), "{cordoned:?}");
-    let weld = floor.member("weld").node();
+    let weld = cluster.member("weld").node();
     for _ in 0..10 {
         let answer = lineside_tests::add_by_http(&mut http, sum, &[]).await.unwrap();
         assert_eq!(sum.read(&answer).unwrap().node, weld);

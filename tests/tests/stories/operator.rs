@@ -6,15 +6,15 @@ use std::{
     path::Path,
 };
 
-use lineside_tests::{Floor, Http, PATIENCE, Plan, eventually};
+use lineside_tests::{Http, PATIENCE, Plan, TestCluster, eventually};
 use lineside_wire::Role;
 
 /// What a member says of an authority that it cannot read.
 const UNREADABLE: &str = "cannot read the cluster's CA";
 
 /// The service has the authority's key. It runs no models: ONNX Runtime may lie where only root finds it.
-async fn service() -> Floor {
-    Floor::founded(&["add"], Plan::gateway("office").as_service()).await
+async fn service() -> TestCluster {
+    TestCluster::founded(&["add"], Plan::gateway("office").as_service()).await
 }
 
 async fn until_key_is(http: &mut Http, key: &str, status: u16) {
@@ -49,29 +49,29 @@ fn taken_away(directory: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn what_an_operator_does_as_root_takes_nothing_away_from_the_service() {
-    let mut floor = service().await;
-    let mut http = floor.http("office");
-    let made = floor.lineside("office", &["keys", "create", "--name", "camera"]).await;
+    let mut cluster = service().await;
+    let mut http = cluster.http("office");
+    let made = cluster.lineside("office", &["keys", "create", "--name", "camera"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     let key = made.stdout.trim().to_owned();
     until_key_is(&mut http, &key, 200).await;
-    let revoked = floor.lineside("office", &["keys", "revoke", "camera"]).await;
+    let revoked = cluster.lineside("office", &["keys", "revoke", "camera"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     until_key_is(&mut http, &key, 401).await;
 
     // The service lets machines in with a token that root made, and shuts them out at root's word.
-    floor.join_all("office", [Plan::node("weld")]).await;
-    let revoked = floor.lineside("office", &["certs", "revoke", "weld"]).await;
+    cluster.join_all("office", [Plan::node("weld")]).await;
+    let revoked = cluster.lineside("office", &["certs", "revoke", "weld"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
-    floor.sees("office", "weld", "was revoked", |row| row.state == "revoked").await;
-    let rotated = floor.lineside("office", &["certs", "rotate-ca", "start"]).await;
+    cluster.sees("office", "weld", "was revoked", |row| row.state == "revoked").await;
+    let rotated = cluster.lineside("office", &["certs", "rotate-ca", "start"]).await;
     assert_eq!(rotated.code, Some(0), "{}", rotated.stderr);
-    floor.token("office", Role::Node, &[]).await;
-    assert_eq!(taken_away(floor.member("office").data()), [""; 0]);
+    cluster.token("office", Role::Node, &[]).await;
+    assert_eq!(taken_away(cluster.member("office").data()), [""; 0]);
 
     // And the next start finds all of it.
-    floor.restart("office").await;
-    floor
+    cluster.restart("office").await;
+    cluster
         .sees("office", "office", "has the authority's key", |row| {
             row.member.as_ref().is_some_and(|member| member.authority)
         })
@@ -80,19 +80,19 @@ async fn what_an_operator_does_as_root_takes_nothing_away_from_the_service() {
 
 #[tokio::test]
 async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look() {
-    let floor = service().await;
-    let registry = floor.member("office").data().join("ca/registry.json");
+    let cluster = service().await;
+    let registry = cluster.member("office").data().join("ca/registry.json");
     // As a release before this one left it behind. Where the tests are not root, nobody else's file can be made.
     if chown(&registry, Some(0), Some(0)).is_err() {
         return;
     }
     let told = eventually("status says so", PATIENCE, async || {
-        let told = floor.lineside("office", &["status"]).await;
+        let told = cluster.lineside("office", &["status"]).await;
         if told.stdout.contains(UNREADABLE) { Ok(told) } else { Err(format!("{told:?}")) }
     })
     .await;
     assert!(told.code == Some(3) && told.stdout.contains("chown -R"), "{told:?}");
-    let mut http = floor.http("office");
+    let mut http = cluster.http("office");
     let ready = http.get("/readyz?verbose").await.unwrap().text();
     assert!(ready.contains("[-]authority failed, and does not count: it cannot read"), "{ready}");
     let metrics = http.get("/metrics").await.unwrap().text();
@@ -101,10 +101,10 @@ async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look(
     assert!(problem.is_some_and(|line| line.ends_with(" 1")), "{metrics}");
 
     // What a command of this release writes is the service's again.
-    let made = floor.lineside("office", &["keys", "create", "--name", "camera"]).await;
+    let made = cluster.lineside("office", &["keys", "create", "--name", "camera"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     eventually("the authority is well", PATIENCE, async || {
-        let told = floor.lineside("office", &["status"]).await.stdout;
+        let told = cluster.lineside("office", &["status"]).await.stdout;
         if told.contains(UNREADABLE) { Err(told) } else { Ok(()) }
     })
     .await;
@@ -112,23 +112,24 @@ async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look(
 
 #[tokio::test]
 async fn a_change_that_the_running_member_does_not_take_over_is_said_to_be_none_yet() {
-    let mut floor = service().await;
-    let made = floor.lineside("office", &["keys", "create", "--name", "camera"]).await;
+    let mut cluster = service().await;
+    let made = cluster.lineside("office", &["keys", "create", "--name", "camera"]).await;
     let key = made.stdout.trim().to_owned();
     // It was confirmed, so no gateway has to be waited for.
-    let known = floor.http("office").post("/v2/repository/index", &[("x-api-key", &key)], b"").await.unwrap();
+    let known =
+        cluster.http("office").post("/v2/repository/index", &[("x-api-key", &key)], b"").await.unwrap();
     assert_eq!(known.status, 200, "{}", known.text());
 
-    floor.member_mut("office").pause();
-    let revoked = floor.lineside("office", &["keys", "revoke", "camera"]).await;
+    cluster.member_mut("office").pause();
+    let revoked = cluster.lineside("office", &["keys", "revoke", "camera"]).await;
     assert_eq!(revoked.code, Some(3), "{revoked:?}");
     assert!(revoked.stderr.contains("has not applied this yet"), "{}", revoked.stderr);
     assert!(revoked.stderr.contains("restart it"), "{}", revoked.stderr);
-    floor.member_mut("office").resume();
-    until_key_is(&mut floor.http("office"), &key, 401).await;
+    cluster.member_mut("office").resume();
+    until_key_is(&mut cluster.http("office"), &key, 401).await;
 
-    floor.member_mut("office").kill();
-    let made = floor.lineside("office", &["keys", "create", "--name", "later"]).await;
+    cluster.member_mut("office").kill();
+    let made = cluster.lineside("office", &["keys", "create", "--name", "later"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     assert!(made.stderr.contains("at its next start"), "{}", made.stderr);
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_tests::{Addends, Floor, Http, PATIENCE, PATIENTLY, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
 use serde_json::json;
 use tokio::{
     task::JoinSet,
@@ -54,8 +54,8 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn of(floor: &Floor) -> Self {
-        Self { address: floor.member("gateway").http_address(), idle: Arc::default() }
+    fn of(cluster: &TestCluster) -> Self {
+        Self { address: cluster.member("gateway").http_address(), idle: Arc::default() }
     }
 
     async fn ask(&self, priority: u8, headers: &[(&str, &str)]) -> Outcome {
@@ -115,10 +115,10 @@ impl Gateway {
 }
 
 /// Two nodes with one session each, whose model knows three priorities, and a gateway.
-async fn two_nodes(mut floor: Floor, node: impl Fn(Plan) -> Plan, gateway: Plan) -> Floor {
-    fs::write(floor.models().join("slow-add/model.toml"), "[queue]\npriority_levels = 3\n").unwrap();
-    floor.start_all([gateway, node(Plan::node("press")), node(Plan::node("weld"))]).await;
-    floor
+async fn two_nodes(mut cluster: TestCluster, node: impl Fn(Plan) -> Plan, gateway: Plan) -> TestCluster {
+    fs::write(cluster.models().join("slow-add/model.toml"), "[queue]\npriority_levels = 3\n").unwrap();
+    cluster.start_all([gateway, node(Plan::node("press")), node(Plan::node("weld"))]).await;
+    cluster
 }
 
 fn share(outcomes: &[Outcome], which: impl Fn(&Outcome) -> bool) -> f64 {
@@ -154,8 +154,8 @@ fn assert_refused_at_once(outcomes: &[Outcome]) {
 
 #[tokio::test]
 async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_seconds() {
-    let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
-    let gateway = Gateway::of(&floor);
+    let cluster = two_nodes(TestCluster::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
+    let gateway = Gateway::of(&cluster);
     let during = gateway.overload(|_| 0).await;
     let ended = Instant::now();
     assert!(0.05 < share(&during, Outcome::is_answered), "it does what it can");
@@ -176,8 +176,8 @@ async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_second
 
 #[tokio::test]
 async fn the_lowest_priority_goes_first() {
-    let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
-    let gateway = Gateway::of(&floor);
+    let cluster = two_nodes(TestCluster::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
+    let gateway = Gateway::of(&cluster);
     let outcomes = gateway.overload(|number| if number.is_multiple_of(8) { 1 } else { 3 }).await;
 
     let (high, low): (Vec<_>, Vec<_>) = outcomes.iter().copied().partition(|outcome| outcome.priority == 1);
@@ -195,8 +195,8 @@ async fn the_lowest_priority_goes_first() {
 #[tokio::test]
 async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more() {
     let full_soon = |plan: Plan| plan.set("node.queue_max", 1);
-    let floor = two_nodes(Floor::empty(&MODELS).await, full_soon, Plan::gateway("gateway")).await;
-    let address = floor.member("gateway").http_address();
+    let cluster = two_nodes(TestCluster::empty(&MODELS).await, full_soon, Plan::gateway("gateway")).await;
+    let address = cluster.member("gateway").http_address();
     // One runs and one waits on each node, much longer than the story takes.
     let long = Addends::new(1.0, 2.0).slowly(Duration::from_secs(20));
     let mut held = JoinSet::new();
@@ -205,14 +205,14 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
             add_by_http(&mut Http::new(address), long, &[PATIENTLY]).await.map(|answer| answer.status)
         });
         eventually("it is taken in", PATIENCE, async || {
-            let rows = floor.seen_by("gateway").await?.members;
+            let rows = cluster.seen_by("gateway").await?.members;
             let loads = rows.into_iter().filter_map(|row| Some(row.member?.load));
             let taken: u32 = loads.map(|load| load.running + load.queued).sum();
             if more <= taken { Ok(()) } else { Err(format!("{taken} of {more}")) }
         })
         .await;
     }
-    let gateway = Gateway::of(&floor);
+    let gateway = Gateway::of(&cluster);
     let mut outcomes = Vec::new();
     for _ in 0..20 {
         outcomes.push(gateway.ask(0, &[PATIENTLY]).await);
@@ -227,8 +227,8 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
 async fn a_client_that_asks_for_everything_leaves_something_to_others() {
     // Few enough that the nodes, who do not know the gateway's clients, refuse none of them.
     let gateway = Plan::gateway("gateway").set("gateway.in_flight_max", 12);
-    let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, gateway).await;
-    let gateway = Gateway::of(&floor);
+    let cluster = two_nodes(TestCluster::alone(&MODELS).await, |plan| plan, gateway).await;
+    let gateway = Gateway::of(&cluster);
     let refused = Arc::new(AtomicU32::new(0));
     let mut greedy = JoinSet::new();
     for _ in 0..40 {

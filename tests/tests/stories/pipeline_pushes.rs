@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lineside_tests::{Floor, PATIENCE, Plan, Release, eventually};
+use lineside_tests::{PATIENCE, Plan, Release, TestCluster, eventually};
 use lineside_wire::{MemberRow, Role};
 
 use super::{
@@ -31,29 +31,29 @@ fn shares(row: &MemberRow) -> bool {
 }
 
 /// Makes a key, and waits until `press` knows it.
-async fn key(floor: &Floor, models: &[&str]) -> String {
+async fn key(cluster: &TestCluster, models: &[&str]) -> String {
     let mut arguments =
         vec!["keys", "create", "--name", "line", "--method", "repository.push", "--method", "infer"];
     arguments.extend(models.iter().flat_map(|model| ["--model", model]));
-    let key = floor.lineside("press", &arguments).await.stdout.trim().to_owned();
+    let key = cluster.lineside("press", &arguments).await.stdout.trim().to_owned();
     eventually("the key is known", PATIENCE, async || {
-        let (status, text) = upload(floor, &key, "", "").await;
+        let (status, text) = upload(cluster, &key, "", "").await;
         if status == 401 { Err(text) } else { Ok(()) }
     })
     .await;
     key
 }
 
-async fn upload(floor: &Floor, key: &str, query: &str, text: &str) -> (u16, String) {
-    let (path, mut http) = (format!("/v2/repository/models/total{query}"), floor.http("press"));
+async fn upload(cluster: &TestCluster, key: &str, query: &str, text: &str) -> (u16, String) {
+    let (path, mut http) = (format!("/v2/repository/models/total{query}"), cluster.http("press"));
     let response = http.put_with(&path, &[("x-api-key", key)], text.as_bytes()).await.unwrap();
     (response.status, response.text())
 }
 
-async fn adds(floor: &Floor, gateway: &str, key: &str) {
+async fn adds(cluster: &TestCluster, gateway: &str, key: &str) {
     eventually("the pipeline adds", PATIENCE, async || {
         let (mut http, headers) =
-            (floor.http(gateway), [("x-api-key", key), ("content-type", "application/json")]);
+            (cluster.http(gateway), [("x-api-key", key), ("content-type", "application/json")]);
         let response = http.post("/v2/models/total/infer", &headers, REQUEST.as_bytes()).await.unwrap();
         let is_sum = response.status == 200 && response.json()["outputs"][0]["data"][0] == 5.0;
         if is_sum { Ok(()) } else { Err(response.text()) }
@@ -63,66 +63,66 @@ async fn adds(floor: &Floor, gateway: &str, key: &str) {
 
 #[tokio::test]
 async fn pipeline_needs_the_right_to_its_models_and_takes_them_along() {
-    let mut floor = Floor::founded(&[], Plan::up("press").set("node.share", true)).await;
-    floor.sees("press", "press", "shares its models", shares).await;
-    let (narrow, wide) = (key(&floor, &["total"]).await, key(&floor, &["total", "sum"]).await);
+    let mut cluster = TestCluster::founded(&[], Plan::up("press").set("node.share", true)).await;
+    cluster.sees("press", "press", "shares its models", shares).await;
+    let (narrow, wide) = (key(&cluster, &["total"]).await, key(&cluster, &["total", "sum"]).await);
     for query in ["", "?force=true", "/versions/7?inherit=false"] {
-        let (status, text) = upload(&floor, &narrow, query, PIPELINE).await;
+        let (status, text) = upload(&cluster, &narrow, query, PIPELINE).await;
         assert!(status == 403 && text.contains("may not use the model"), "{text}");
     }
-    let (status, text) = upload(&floor, &wide, "", PIPELINE).await;
+    let (status, text) = upload(&cluster, &wide, "", PIPELINE).await;
     assert!(status == 400 && text.contains("sum version 1, which the cluster does not have"), "{text}");
 
-    let sum = put(&floor.path("laptop/sum.onnx"), ADD);
-    put(&floor.path("laptop/sum.toml"), b"copies = 1\n");
-    run(&floor, "press", &["models", "push", &sum]).await;
-    let (status, text) = upload(&floor, &wide, "", PIPELINE).await;
+    let sum = put(&cluster.path("laptop/sum.onnx"), ADD);
+    put(&cluster.path("laptop/sum.toml"), b"copies = 1\n");
+    run(&cluster, "press", &["models", "push", &sum]).await;
+    let (status, text) = upload(&cluster, &wide, "", PIPELINE).await;
     assert_eq!(status, 201, "{text}");
-    adds(&floor, "press", &narrow).await;
+    adds(&cluster, "press", &narrow).await;
     fs::write(&sum, retrained(ADD, 2)).unwrap();
-    run(&floor, "press", &["models", "push", &sum]).await;
-    serves(&floor, "press", "sum", &[1, 2]).await;
+    run(&cluster, "press", &["models", "push", &sum]).await;
+    serves(&cluster, "press", "sum", &[1, 2]).await;
 
     // Its second version belongs on a machine that joins now, and that nothing else would give `sum` version 1.
-    let weld = empty(&floor, "weld").set("member.labels", "line=4");
-    let token = floor.token("press", Role::Node, &[]).await;
-    floor.start(weld.joining(&token)).await;
-    floor.sees("press", "weld", "shares its models", shares).await;
-    let total = put(&floor.path("laptop/total.toml"), format!("place = \"line=4\"\n{PIPELINE}").as_bytes());
-    run(&floor, "press", &["models", "push", &total]).await;
-    serves(&floor, "weld", "total", &[2]).await;
-    let shown = run(&floor, "weld", &["models", "total"]).await;
+    let weld = empty(&cluster, "weld").set("member.labels", "line=4");
+    let token = cluster.token("press", Role::Node, &[]).await;
+    cluster.start(weld.joining(&token)).await;
+    cluster.sees("press", "weld", "shares its models", shares).await;
+    let total = put(&cluster.path("laptop/total.toml"), format!("place = \"line=4\"\n{PIPELINE}").as_bytes());
+    run(&cluster, "press", &["models", "push", &total]).await;
+    serves(&cluster, "weld", "total", &[2]).await;
+    let shown = run(&cluster, "weld", &["models", "total"]).await;
     assert!(shown.contains("its steps use: sum version 1"), "{shown}");
 
-    floor.member("weld").terminate();
-    floor.member_mut("weld").ended(PATIENCE).await;
-    floor.restart_as("weld", |plan| plan).await;
-    serves(&floor, "weld", "total", &[2]).await;
-    serves(&floor, "weld", "sum", &[1, 2]).await;
-    adds(&floor, "weld", &narrow).await;
-    let removed = run(&floor, "weld", &["models", "rm", "sum", "--version", "1"]).await;
+    cluster.member("weld").terminate();
+    cluster.member_mut("weld").ended(PATIENCE).await;
+    cluster.restart_as("weld", |plan| plan).await;
+    serves(&cluster, "weld", "total", &[2]).await;
+    serves(&cluster, "weld", "sum", &[1, 2]).await;
+    adds(&cluster, "weld", &narrow).await;
+    let removed = run(&cluster, "weld", &["models", "rm", "sum", "--version", "1"]).await;
     assert!(removed.contains("warning: the pipeline total pins sum version 1"), "{removed}");
 }
 
 #[tokio::test]
 async fn released_member_does_not_fetch_a_pipeline_and_its_gateway_calls_it() {
     let Some(release) = Release::Second.binary() else { return };
-    let mut floor = Floor::empty(&[]).await;
-    let plans = [empty(&floor, "press").run_by(Some(release)), empty(&floor, "weld")];
-    start_each(&mut floor, plans).await;
+    let mut cluster = TestCluster::empty(&[]).await;
+    let plans = [empty(&cluster, "press").run_by(Some(release)), empty(&cluster, "weld")];
+    start_each(&mut cluster, plans).await;
     for (file, bytes) in
         [("laptop/sum.onnx", ADD), ("laptop/total.toml", PIPELINE.replace("copies = 1", "").as_bytes())]
     {
-        run(&floor, "weld", &["models", "push", &put(&floor.path(file), bytes)]).await;
+        run(&cluster, "weld", &["models", "push", &put(&cluster.path(file), bytes)]).await;
     }
-    serves(&floor, "press", "sum", &[1]).await;
-    adds(&floor, "press", "camera").await;
+    serves(&cluster, "press", "sum", &[1]).await;
+    adds(&cluster, "press", "camera").await;
     eventually("status names the member", PATIENCE, async || {
-        let status = floor.lineside("weld", &["status"]).await;
+        let status = cluster.lineside("weld", &["status"]).await;
         let is_warned = status.code == Some(0) && status.stdout.contains("total is not copied to press");
         if is_warned { Ok(()) } else { Err(status.stdout) }
     })
     .await;
-    let copies = run(&floor, "weld", &["models", "copies", "total"]).await;
+    let copies = run(&cluster, "weld", &["models", "copies", "total"]).await;
     assert!(copies.contains("weld") && !copies.contains("press"), "{copies}");
 }

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use lineside_client::Client;
-use lineside_tests::{Floor, Http, PATIENCE, Plan, eventually};
+use lineside_tests::{Http, PATIENCE, Plan, TestCluster, eventually};
 use lineside_wire::Task;
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, task::JoinSet};
@@ -97,8 +97,8 @@ async fn as_job(http: &mut Http) -> Value {
 
 #[tokio::test]
 async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
-    let mut floor = Floor::empty(&[PIPELINE, "part-finder", "surface-defects"]).await;
-    let (camera, settings) = (floor.path("camera"), floor.path("hall.toml"));
+    let mut cluster = TestCluster::empty(&[PIPELINE, "part-finder", "surface-defects"]).await;
+    let (camera, settings) = (cluster.path("camera"), cluster.path("hall.toml"));
     fs::create_dir(&camera).unwrap();
     fs::write(camera.join("tray.png"), TRAY).unwrap();
     let folder =
@@ -106,19 +106,19 @@ async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
     fs::write(&settings, folder).unwrap();
     let hall = Plan::gateway("hall").set("jobs.disk_free_percent", 0);
     let hall = hall.flag(&format!("--config={}", settings.display()));
-    floor.start_all([Plan::node("press"), Plan::node("weld"), hall]).await;
+    cluster.start_all([Plan::node("press"), Plan::node("weld"), hall]).await;
 
-    let (mut http, client) = (floor.http("hall"), floor.client(&["hall"]).await);
+    let (mut http, client) = (cluster.http("hall"), cluster.client(&["hall"]).await);
     let metadata = http.get("/v2/models/tray-inspection").await.unwrap().json();
     assert_eq!(metadata["platform"], "lineside_pipeline");
     check("predict", &by_http(&mut http).await);
     check("tensors", &by_tensors(&mut http).await);
-    check("gRPC", &by_grpc(floor.member("hall").http_address()).await);
+    check("gRPC", &by_grpc(cluster.member("hall").http_address()).await);
     check("QUIC", &by_quic(&client).await);
     check("job", &as_job(&mut http).await);
 
     let (responses, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let callers: Vec<_> = (0..4).map(|_| floor.http("hall")).collect();
+    let callers: Vec<_> = (0..4).map(|_| cluster.http("hall")).collect();
     let call = async |mut http: Http| {
         while !is_over.load(Ordering::Acquire) {
             check("under load", &by_http(&mut http).await);
@@ -133,7 +133,7 @@ async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
     };
     let kill = async {
         more_responses().await;
-        floor.member_mut("weld").kill();
+        cluster.member_mut("weld").kill();
         more_responses().await;
         is_over.store(true, Ordering::Release);
     };

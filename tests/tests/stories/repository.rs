@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use lineside_tests::{Floor, Plan, eventually};
+use lineside_tests::{Plan, TestCluster, eventually};
 
 /// How long a node may take to look at the repository, load what is new, and tell it.
 const WITHIN: Duration = Duration::from_secs(120);
@@ -14,8 +14,8 @@ fn put(repository: &Path, model: &str, version: u64) {
     fs::hard_link(repository.join("add/1/model.onnx"), directory.join("model.onnx")).unwrap();
 }
 
-async fn serves(floor: &Floor, model: &str, version: &str) {
-    let mut http = floor.http("line");
+async fn serves(cluster: &TestCluster, model: &str, version: &str) {
+    let mut http = cluster.http("line");
     eventually(&format!("{model} serves version {version}"), WITHIN, async || {
         let answer = http.get(&format!("/v2/models/{model}")).await.map_err(|error| error.to_string())?;
         let versions = answer.json()["versions"].clone();
@@ -25,37 +25,37 @@ async fn serves(floor: &Floor, model: &str, version: &str) {
 }
 
 /// One machine whose models are taken as they are: they are all the same one.
-async fn line() -> Floor {
-    let mut floor = Floor::empty(&["add"]).await;
-    floor.start_all([Plan::up("line").set("node.trial", false)]).await;
-    floor
+async fn line() -> TestCluster {
+    let mut cluster = TestCluster::empty(&["add"]).await;
+    cluster.start_all([Plan::up("line").set("node.trial", false)]).await;
+    cluster
 }
 
 #[tokio::test]
 async fn thousands_of_kept_versions_cost_nothing_and_the_newest_serves() {
-    let floor = line().await;
+    let cluster = line().await;
     for version in 1..=3000 {
-        put(floor.models(), "weld", version);
+        put(cluster.models(), "weld", version);
     }
-    serves(&floor, "weld", "3000").await;
-    serves(&floor, "add", "1").await;
-    let status = floor.lineside("line", &["status"]).await;
+    serves(&cluster, "weld", "3000").await;
+    serves(&cluster, "add", "1").await;
+    let status = cluster.lineside("line", &["status"]).await;
     assert!(status.stdout.contains("is well") && status.stdout.contains("2 of 2 ready"), "{}", status.stdout);
 }
 
 #[tokio::test]
 async fn a_hundred_models_serve_and_one_more_takes_nothing_away() {
-    let floor = line().await;
+    let cluster = line().await;
     for number in 0..100 {
-        put(floor.models(), &format!("model-{number}"), 1);
+        put(cluster.models(), &format!("model-{number}"), 1);
     }
-    serves(&floor, "model-99", "1").await;
-    put(floor.models(), "a-first-one", 1);
-    serves(&floor, "a-first-one", "1").await;
+    serves(&cluster, "model-99", "1").await;
+    put(cluster.models(), "a-first-one", 1);
+    serves(&cluster, "a-first-one", "1").await;
     for name in ["add", "model-0", "model-42", "model-99"] {
-        serves(&floor, name, "1").await;
+        serves(&cluster, name, "1").await;
     }
-    let mut http = floor.http("line");
+    let mut http = cluster.http("line");
     let metadata = http.get("/v2/models/model-99").await.unwrap().json();
     assert_eq!(
         metadata["inputs"].as_array().map(Vec::len),

@@ -2,16 +2,16 @@
 
 use std::{fs, path::Path};
 
-use lineside_tests::{Addends, Floor, Plan, add_by_http};
+use lineside_tests::{Addends, Plan, TestCluster, add_by_http};
 use serde_json::{Value, json};
 
 const SUM: Addends = Addends::new(2.0, 3.0);
 
 /// Puts a model of the scanner's seeds, which takes them, into the floor's repository.
-fn put(floor: &Floor, name: &str) {
+fn put(cluster: &TestCluster, name: &str) {
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds/model");
     let file = format!("{name}.onnx");
-    fs::copy(seeds.join(&file), floor.models().join(&file)).unwrap();
+    fs::copy(seeds.join(&file), cluster.models().join(&file)).unwrap();
 }
 
 /// A decision tree of so many levels, which ONNX Runtime walks by recursion.
@@ -69,26 +69,26 @@ fn tree(levels: u64) -> Vec<u8> {
 }
 
 /// What the gateway lists, by name.
-async fn listed(floor: &Floor) -> impl Fn(&str) -> Value + use<> {
+async fn listed(cluster: &TestCluster) -> impl Fn(&str) -> Value + use<> {
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "models.list"}).to_string();
-    let list = floor.http("gateway").post("/rpc", &[], call.as_bytes()).await.unwrap().json();
+    let list = cluster.http("gateway").post("/rpc", &[], call.as_bytes()).await.unwrap().json();
     let models = list["result"]["models"].as_array().unwrap_or_else(|| panic!("{list}")).clone();
     move |name| models.iter().find(|model| model["name"] == name).unwrap_or_else(|| panic!("{list}")).clone()
 }
 
 #[tokio::test]
 async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     // A GatherND whose batch_dims is negative: ONNX Runtime 1.32 calls abort.
-    put(&floor, "aborts");
+    put(&cluster, "aborts");
     // A program's first thread could walk it, and no other thread of a node.
-    fs::write(floor.models().join("deep.onnx"), tree(7_000)).unwrap();
-    fs::write(floor.models().join("shallow.onnx"), tree(700)).unwrap();
+    fs::write(cluster.models().join("deep.onnx"), tree(7_000)).unwrap();
+    fs::write(cluster.models().join("shallow.onnx"), tree(700)).unwrap();
     // The least memory that may be set is enough for a small model.
     let press = Plan::node("press").set("node.trial_memory_max", "256MiB");
-    floor.start_all([Plan::gateway("gateway"), press]).await;
+    cluster.start_all([Plan::gateway("gateway"), press]).await;
 
-    let model = listed(&floor).await;
+    let model = listed(&cluster).await;
     for (name, last) in [("aborts", "terminate called"), ("deep", "stack")] {
         let model = model(name);
         assert_eq!(model["state"], "UNAVAILABLE", "{model}");
@@ -99,34 +99,34 @@ async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
     for name in ["add", "shallow"] {
         assert_eq!(model(name)["state"], "READY", "{}", model(name));
     }
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     assert!(SUM.read(&add_by_http(&mut http, SUM, &[]).await.unwrap()).unwrap().right);
 }
 
 #[tokio::test]
 async fn a_model_that_takes_all_memory_and_one_that_never_ends_leave_the_node_serving() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     // 32 GiB come out of a multiplication in the one; the other counts to the largest number there is.
-    put(&floor, "hungry");
+    put(&cluster, "hungry");
     let press = Plan::node("press").set("node.trial_memory_max", "4GiB");
-    floor.start_all([Plan::gateway("gateway"), press]).await;
-    serves_without(&floor, "hungry", "node.trial_memory_max").await;
+    cluster.start_all([Plan::gateway("gateway"), press]).await;
+    serves_without(&cluster, "hungry", "node.trial_memory_max").await;
 
     // Only now a short limit: validation runs have a low priority, so a busy machine could fail `add`, whose result is stored.
-    put(&floor, "endless");
-    floor.member_mut("press").kill();
-    floor.restart_as("press", |plan| plan.set("node.trial_time_max", "1s")).await;
-    floor.formed().await;
-    serves_without(&floor, "endless", "did not finish within 1s").await;
+    put(&cluster, "endless");
+    cluster.member_mut("press").kill();
+    cluster.restart_as("press", |plan| plan.set("node.trial_time_max", "1s")).await;
+    cluster.formed().await;
+    serves_without(&cluster, "endless", "did not finish within 1s").await;
 }
 
 /// Asserts that `add` serves, and that the other model is unavailable for this reason.
-async fn serves_without(floor: &Floor, other: &str, reason: &str) {
-    let model = listed(floor).await;
+async fn serves_without(cluster: &TestCluster, other: &str, reason: &str) {
+    let model = listed(cluster).await;
     let other = model(other);
     assert_eq!(other["state"], "UNAVAILABLE", "{other}");
     assert!(other["reason"].as_str().is_some_and(|text| text.contains(reason)), "{other}");
     assert_eq!(model("add")["state"], "READY", "{}", model("add"));
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     assert!(SUM.read(&add_by_http(&mut http, SUM, &[]).await.unwrap()).unwrap().right);
 }

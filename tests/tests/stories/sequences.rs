@@ -1,13 +1,13 @@
 //! Models with a state: a sequence stays with its node, and ends with it, unless its caller keeps the state.
 
-use lineside_tests::{Floor, Http, HttpAnswer, PATIENCE, Plan, eventually};
+use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 
 /// A cluster of two nodes and a gateway, which serve a model that adds up.
-async fn two_nodes() -> Floor {
-    let mut floor = Floor::empty(&["accumulate"]).await;
-    floor.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
-    floor
+async fn two_nodes() -> TestCluster {
+    let mut cluster = TestCluster::empty(&["accumulate"]).await;
+    cluster.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
+    cluster
 }
 
 /// Adds a number to a sum.
@@ -35,8 +35,8 @@ fn total(answer: &HttpAnswer) -> f64 {
 
 #[tokio::test]
 async fn a_sequence_stays_with_its_node_and_ends_with_it_in_words() {
-    let mut floor = two_nodes().await;
-    let mut http = floor.http("gateway");
+    let mut cluster = two_nodes().await;
+    let mut http = cluster.http("gateway");
     let mut nodes = Vec::new();
     // As many as it takes for both nodes to have one; their totals must not mix.
     for id in 1..=8_u8 {
@@ -54,17 +54,17 @@ async fn a_sequence_stays_with_its_node_and_ends_with_it_in_words() {
             );
         }
     }
-    let of = |name: &str, floor: &Floor| {
-        let node = floor.member(name).node().to_string();
+    let of = |name: &str, cluster: &TestCluster| {
+        let node = cluster.member(name).node().to_string();
         (1..=8_u8).zip(&nodes).find(|(_, on)| **on == node).map(|(id, _)| id)
     };
-    let press = of("press", &floor);
-    let weld = of("weld", &floor);
+    let press = of("press", &cluster);
+    let weld = of("weld", &cluster);
     let lost = press.or(weld).unwrap();
     let (gone, stays) = if press.is_some() { ("press", "weld") } else { ("weld", "press") };
-    let kept = of(stays, &floor);
+    let kept = of(stays, &cluster);
 
-    floor.member_mut(gone).kill();
+    cluster.member_mut(gone).kill();
     // Until the cluster has found it to be gone, its state may still be somewhere: the call may come again.
     eventually("the sequence is lost", PATIENCE, async || {
         let answer = add(&mut http, 1.0, json!({"sequence_id": lost}), None).await;
@@ -96,14 +96,14 @@ async fn a_sequence_stays_with_its_node_and_ends_with_it_in_words() {
 
 #[tokio::test]
 async fn a_caller_that_keeps_the_state_does_not_notice_that_a_node_dies() {
-    let mut floor = two_nodes().await;
-    let mut http = floor.http("gateway");
+    let mut cluster = two_nodes().await;
+    let mut http = cluster.http("gateway");
     let answer = add(&mut http, 1.0, json!({"sequence_start": true, "sequence_state": true}), None).await;
     assert_eq!(total(&answer), 1.0);
     let mut state = output(&answer.json(), "sequence_state").clone();
     for count in 2..=60_u8 {
         if count == 20 {
-            floor.member_mut("press").kill();
+            cluster.member_mut("press").kill();
         }
         let answer = add(&mut http, 1.0, json!({}), Some(&state)).await;
         assert_eq!((answer.status, total(&answer)), (200, f64::from(count)), "{}", answer.text());
@@ -113,9 +113,9 @@ async fn a_caller_that_keeps_the_state_does_not_notice_that_a_node_dies() {
 
 #[tokio::test]
 async fn what_a_model_with_a_state_needs_is_said_in_words() {
-    let mut floor = Floor::empty(&["accumulate", "add"]).await;
-    floor.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
-    let mut http = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["accumulate", "add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
+    let mut http = cluster.http("gateway");
     let model = http.get("/v2/models/accumulate").await.unwrap().json();
     let names = |side: &str| {
         model[side].as_array().unwrap().iter().map(|one| one["name"].clone()).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Floor, Http, PATIENCE, PATIENTLY, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
 use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
 
@@ -15,9 +15,9 @@ async fn still_adds(http: &mut Http) {
 
 #[tokio::test]
 async fn a_broken_model_is_listed_with_its_reason_and_the_others_serve() {
-    let mut floor = Floor::empty(&["add", "broken"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["add", "broken"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
 
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "models.list"}).to_string();
     let list = http.post("/rpc", &[], call.as_bytes()).await.unwrap().json();
@@ -39,10 +39,10 @@ async fn a_broken_model_is_listed_with_its_reason_and_the_others_serve() {
 
 #[tokio::test]
 async fn what_is_wrong_with_a_request_is_said_in_words_and_harms_nobody() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let gateway = Plan::gateway("gateway").set("gateway.body_bytes_max", "64KiB");
-    floor.start_all([gateway, Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    cluster.start_all([gateway, Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
     eventually("the gateway knows all members", PATIENCE, async || {
         // Until then, work for a model that nobody has may still turn out to have somebody.
         let sent = http.post("/v2/models/subtract/infer", &[], br#"{"inputs": []}"#).await;
@@ -101,13 +101,13 @@ async fn what_is_wrong_with_a_request_is_said_in_words_and_harms_nobody() {
 
 #[tokio::test]
 async fn a_full_cluster_says_busy_at_once_and_serves_again_when_it_has_room() {
-    let mut floor = Floor::empty(&["slow-add"]).await;
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
     let press = Plan::node("press").set("node.queue_max", 2);
-    floor.start_all([Plan::gateway("gateway"), press]).await;
+    cluster.start_all([Plan::gateway("gateway"), press]).await;
     let slowly = SUM.slowly(Duration::from_millis(200));
     let mut calls = JoinSet::new();
     for _ in 0..10 {
-        let mut http = floor.http("gateway");
+        let mut http = cluster.http("gateway");
         calls.spawn(async move { add_by_http(&mut http, slowly, &[PATIENTLY]).await.unwrap() });
     }
     let answers = calls.join_all().await;
@@ -119,16 +119,16 @@ async fn a_full_cluster_says_busy_at_once_and_serves_again_when_it_has_room() {
         assert_eq!((&answer.json()["executed"], &answer.json()["retryable"]), (&"no".into(), &true.into()));
         assert!(answer.header("retry-after").is_some_and(|seconds| seconds != "0"), "when to come again");
     }
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let answer = add_by_http(&mut http, SUM.slowly(Duration::from_millis(1)), &[]).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
 #[tokio::test]
 async fn a_passed_deadline_is_an_answer_in_time() {
-    let mut floor = Floor::empty(&["slow-add"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
     let slowly = SUM.slowly(Duration::from_secs(4));
     let begun = Instant::now();
     let answer = add_by_http(&mut http, slowly, &[("x-request-timeout-ms", "150")]).await.unwrap();

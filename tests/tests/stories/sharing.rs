@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
-use lineside_tests::{Addends, Floor, Load, Outsider, PATIENCE, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Load, Outsider, PATIENCE, Plan, TestCluster, add_by_http, eventually};
 use lineside_wire::Role;
 use tokio::task::JoinSet;
 
@@ -10,22 +10,22 @@ const SLOWLY: Duration = Duration::from_millis(20);
 
 #[tokio::test]
 async fn a_node_with_twice_the_sessions_gets_about_twice_the_calls() {
-    let mut floor = Floor::alone(&["slow-add"]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
     let weld = Plan::node("weld").set("node.sessions", 2);
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
 
     // Two thirds, give or take what two cores do to three sessions.
-    weld_gets(&floor, 6, 0.58..0.85).await;
+    weld_gets(&cluster, 6, 0.58..0.85).await;
 }
 
 /// Repeats the load until weld's share fits: while other tests take the cores, sessions are not what limits a node.
-async fn weld_gets(floor: &Floor, callers: usize, expected: Range<f64>) {
+async fn weld_gets(cluster: &TestCluster, callers: usize, expected: Range<f64>) {
     eventually("weld gets its share", 4 * PATIENCE, async || {
-        let load = Load::of_slow_adds(floor.member("gateway").http_address(), callers, SLOWLY);
+        let load = Load::of_slow_adds(cluster.member("gateway").http_address(), callers, SLOWLY);
         load.answers(150).await;
         let tally = load.end().await;
         tally.assert_nothing_lost();
-        let share = tally.share(floor.member("weld").node());
+        let share = tally.share(cluster.member("weld").node());
         if expected.contains(&share) { Ok(()) } else { Err(format!("weld had {share:.2} of {tally:?}")) }
     })
     .await;
@@ -33,36 +33,36 @@ async fn weld_gets(floor: &Floor, callers: usize, expected: Range<f64>) {
 
 #[tokio::test]
 async fn nodes_that_are_alike_get_alike() {
-    let mut floor = Floor::alone(&["slow-add"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
 
-    weld_gets(&floor, 4, 0.4..0.6).await;
+    weld_gets(&cluster, 4, 0.4..0.6).await;
 }
 
 #[tokio::test]
 async fn a_node_that_others_keep_busy_is_spared() {
-    let mut floor = Floor::alone(&["slow-add"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
     // The gateway sees these calls only in what press reports.
-    let press = floor.member("press").address();
-    let past_the_gateway = Arc::new(Outsider::new(floor.identity(Role::Node)));
+    let press = cluster.member("press").address();
+    let past_the_gateway = Arc::new(Outsider::new(cluster.identity(Role::Node)));
     let mut busy = JoinSet::new();
     for _ in 0..6 {
         busy.spawn(keep_busy(Arc::clone(&past_the_gateway), press));
     }
-    floor
+    cluster
         .sees("gateway", "press", "is busy", |row| {
             row.member.as_ref().is_some_and(|state| state.load.queued > 2)
         })
         .await;
 
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 4, SLOWLY);
+    let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 4, SLOWLY);
     load.answers(60).await;
     let tally = load.end().await;
     busy.shutdown().await;
 
     tally.assert_nothing_lost();
-    let share = tally.share(floor.member("weld").node());
+    let share = tally.share(cluster.member("weld").node());
     assert!(0.7 < share, "weld had {share:.2} of {tally:?}");
 }
 
@@ -75,10 +75,10 @@ async fn keep_busy(outsider: Arc<Outsider>, node: SocketAddr) {
 
 #[tokio::test]
 async fn a_client_over_its_rate_waits_and_another_does_not() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut cluster = TestCluster::empty(&["add"]).await;
     let gateway = Plan::gateway("gateway").set("gateway.rate_per_second", 1).set("gateway.burst", 5);
-    floor.start_all([gateway, Plan::node("press")]).await;
-    let mut http = floor.http("gateway");
+    cluster.start_all([gateway, Plan::node("press")]).await;
+    let mut http = cluster.http("gateway");
     let addends = Addends::new(2.0, 3.0);
 
     let mut statuses = Vec::new();

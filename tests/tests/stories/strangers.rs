@@ -1,18 +1,18 @@
 //! Who does not belong here: certificates of other clusters, forged gossip, a copied identity.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use lineside_certs::{Authority, IDENTITY_DIRECTORY, Identity, Refusal, Subject};
 use lineside_mesh::DialError;
-use lineside_tests::{Floor, Life, Outsider, PATIENCE, Packet, Plan, Standing, eventually};
-use lineside_wire::{Empty, MembersResult, NodeId, Role, method};
+use lineside_tests::{Life, Outsider, PATIENCE, Packet, Plan, Standing, TestCluster, eventually};
+use lineside_wire::{Empty, MembersResult, NodeId, Role, method, wall_clock};
 
 /// An identity directory of another cluster.
-fn foreign(floor: &Floor, role: Role) -> std::path::PathBuf {
-    let authority = Authority::create(&floor.path("other-ca"), "other", SystemTime::now()).unwrap();
-    let data = floor.path("stranger");
-    let issued = authority.issue(&Subject::new(role, "stranger"), SystemTime::now()).unwrap();
+fn foreign(fixture: &TestCluster, role: Role) -> std::path::PathBuf {
+    let authority = Authority::create(&fixture.path("other-ca"), "other", wall_clock()).unwrap();
+    let data = fixture.path("stranger");
+    let issued = authority.issue(&Subject::new(role, "stranger"), wall_clock()).unwrap();
     Identity::store(&data.join(IDENTITY_DIRECTORY), &issued).unwrap();
     data
 }
@@ -23,23 +23,23 @@ fn names(members: &MembersResult) -> Vec<&str> {
 
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_and_told_why() {
-    let mut floor = Floor::with_nodes(["press"]).await;
-    let before = floor.seen_by("press").await.unwrap();
-    let data = foreign(&floor, Role::Node);
-    floor.start(Plan::node("stranger").in_directory(data)).await;
+    let mut fixture = TestCluster::with_nodes(["press"]).await;
+    let before = fixture.seen_by("press").await.unwrap();
+    let data = foreign(&fixture, Role::Node);
+    fixture.start(Plan::node("stranger").in_directory(data)).await;
 
-    floor.member("stranger").logs(PATIENCE, &["different clusters", "lineside token create"]).await;
-    floor.member("press").logs(PATIENCE, &["connection rejected"]).await;
-    let after = floor.seen_by("press").await.unwrap();
+    fixture.member("stranger").logs(PATIENCE, &["different clusters", "lineside token create"]).await;
+    fixture.member("press").logs(PATIENCE, &["connection rejected"]).await;
+    let after = fixture.seen_by("press").await.unwrap();
     assert_eq!(names(&after), names(&before));
     assert!(after.members.iter().all(|row| row.state == "alive"), "{after:?}");
 }
 
 #[tokio::test]
 async fn a_program_of_another_cluster_is_refused_and_told_why() {
-    let floor = Floor::with_nodes(["press"]).await;
-    let data = foreign(&floor, Role::Client);
-    let gateway = floor.member("gateway").address();
+    let fixture = TestCluster::with_nodes(["press"]).await;
+    let data = foreign(&fixture, Role::Client);
+    let gateway = fixture.member("gateway").address();
     let identity = data.join(IDENTITY_DIRECTORY);
 
     let outsider = Outsider::new(std::sync::Arc::new(Identity::load(&identity).unwrap()));
@@ -51,15 +51,15 @@ async fn a_program_of_another_cluster_is_refused_and_told_why() {
 
 #[tokio::test]
 async fn gossip_in_anothers_name_changes_nothing() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let press = life(&floor, "press").await;
-    let weld = life(&floor, "weld").await;
-    let gateway = life(&floor, "gateway").await;
+    let mut fixture = TestCluster::with_nodes(["press", "weld"]).await;
+    let press = life(&fixture, "press").await;
+    let weld = life(&fixture, "weld").await;
+    let gateway = life(&fixture, "gateway").await;
     // An enrolled machine, so that its connection is taken and its gossip is heard; but it is not weld.
-    let mole = Outsider::new(floor.identity(Role::Node));
+    let mole = Outsider::new(fixture.identity(Role::Node));
     let own = Life { node: mole.node(), epoch: 1, address: ([127, 0, 0, 1], 9).into() };
     let [forged, honest] = [1, 2].map(|id| Life { node: NodeId::from_bytes([id; 16]), ..own });
-    let cluster = floor.cluster();
+    let cluster = fixture.cluster();
     let news = vec![(forged, Standing::Alive), (gateway, Standing::Down)];
     let in_welds_name = Packet { cluster, from: weld, to: press, news }.bytes();
     let in_its_own = Packet { cluster, from: own, to: press, news: vec![(honest, Standing::Alive)] }.bytes();
@@ -70,40 +70,40 @@ async fn gossip_in_anothers_name_changes_nothing() {
     // What it says in its own name is believed, as hearsay: so what was sent before it has been judged.
     eventually("press hears the honest news", PATIENCE, async || {
         mole.gossip(press.address, in_its_own.clone()).await;
-        let rows = floor.seen_by("press").await?.members;
+        let rows = fixture.seen_by("press").await?.members;
         assert!(rows.iter().all(|row| row.node != forged.node), "forged news was believed: {rows:?}");
         let heard = rows.iter().find(|row| row.node == honest.node).ok_or("not yet")?;
         assert!(heard.member.is_none(), "nobody has proved to be it");
         Ok(())
     })
     .await;
-    assert_eq!(life(&floor, "gateway").await.epoch, gateway.epoch, "the gateway had to come back to life");
-    still_alive(&floor, &["press", "weld", "gateway"]).await;
+    assert_eq!(life(&fixture, "gateway").await.epoch, gateway.epoch, "the gateway had to come back to life");
+    still_alive(&fixture, &["press", "weld", "gateway"]).await;
 }
 
 #[tokio::test]
 async fn gossip_of_a_program_is_not_listened_to() {
-    let mut floor = Floor::empty(&["add"]).await;
+    let mut fixture = TestCluster::empty(&["add"]).await;
     let press = Plan::node("press").set("log.level", "info,lineside_mesh=debug");
-    floor.start_all([press, Plan::node("weld"), Plan::gateway("gateway")]).await;
-    let press = life(&floor, "press").await;
-    let weld = life(&floor, "weld").await;
-    let program = Outsider::new(floor.identity(Role::Client));
+    fixture.start_all([press, Plan::node("weld"), Plan::gateway("gateway")]).await;
+    let press = life(&fixture, "press").await;
+    let weld = life(&fixture, "weld").await;
+    let program = Outsider::new(fixture.identity(Role::Client));
     let own = Life { node: program.node(), epoch: 1, address: ([127, 0, 0, 1], 9).into() };
 
     let packet =
-        Packet { cluster: floor.cluster(), from: own, to: press, news: vec![(weld, Standing::Down)] };
+        Packet { cluster: fixture.cluster(), from: own, to: press, news: vec![(weld, Standing::Down)] };
     program.gossip(press.address, packet.bytes()).await;
     program.gossip(press.address, Bytes::from_static(b"\x01 no packet at all")).await;
-    floor.member("press").logs(PATIENCE, &["takes no part", &program.node().to_string()]).await;
-    still_alive(&floor, &["press", "weld", "gateway"]).await;
+    fixture.member("press").logs(PATIENCE, &["takes no part", &program.node().to_string()]).await;
+    still_alive(&fixture, &["press", "weld", "gateway"]).await;
 }
 
 #[tokio::test]
 async fn packets_that_make_no_sense_change_nothing() {
-    let mut floor = Floor::with_nodes(["press"]).await;
-    let press = life(&floor, "press").await;
-    let mole = Outsider::new(floor.identity(Role::Node));
+    let mut fixture = TestCluster::with_nodes(["press"]).await;
+    let press = life(&fixture, "press").await;
+    let mole = Outsider::new(fixture.identity(Role::Node));
     for length in [0, 1, 8, 9, 60, 1100] {
         for filling in [0, 1, 0xff] {
             mole.gossip(press.address, vec![filling; length].into()).await;
@@ -111,27 +111,27 @@ async fn packets_that_make_no_sense_change_nothing() {
     }
     // An answer over the same connection: what was sent before has arrived.
     let _: Empty = mole.ask(press.address, method::PING, &Empty {}).await.unwrap();
-    still_alive(&floor, &["press", "gateway"]).await;
+    still_alive(&fixture, &["press", "gateway"]).await;
 }
 
 #[tokio::test]
 async fn a_copied_disk_is_named_on_both_machines_and_on_a_third() {
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let copy = floor.path("copy");
-    copy_directory(floor.member("weld").data(), &copy);
-    let weld = floor.member("weld").node();
-    floor.start(Plan::node("copy").in_directory(copy)).await;
+    let mut fixture = TestCluster::with_nodes(["press", "weld"]).await;
+    let copy = fixture.path("copy");
+    copy_directory(fixture.member("weld").data(), &copy);
+    let weld = fixture.member("weld").node();
+    fixture.start(Plan::node("copy").in_directory(copy)).await;
 
     let within = Duration::from_secs(30);
-    let [first, second] = ["weld", "copy"].map(|name| floor.member(name).address().to_string());
+    let [first, second] = ["weld", "copy"].map(|name| fixture.member(name).address().to_string());
     for (name, other) in [("weld", &second), ("copy", &first)] {
-        floor
+        fixture
             .member(name)
             .logs(within, &["ERROR", "another machine has this machine's identity", other])
             .await;
     }
     eventually("a third member names the two", within, async || {
-        let logs = ["press", "gateway"].map(|name| floor.member(name).log());
+        let logs = ["press", "gateway"].map(|name| fixture.member(name).log());
         let named = logs.iter().flat_map(|log| log.lines()).any(|line| {
             ["ERROR", "two machines have the same identity", &weld.to_string()]
                 .iter()
@@ -142,36 +142,36 @@ async fn a_copied_disk_is_named_on_both_machines_and_on_a_third() {
     .await;
     // A gateway is asked, and that may hear of it after the others.
     eventually("the status names the two", within, async || {
-        let told = floor.lineside("weld", &["status"]).await.stdout;
+        let told = fixture.lineside("weld", &["status"]).await.stdout;
         if told.contains("copy") && told.contains(&second) { Ok(()) } else { Err(told) }
     })
     .await;
-    still_alive(&floor, &["press", "gateway"]).await;
+    still_alive(&fixture, &["press", "gateway"]).await;
 }
 
 #[tokio::test]
 async fn of_two_copies_of_a_disk_the_one_that_stays_gets_work_as_soon_as_the_other_is_gone() {
     /// A look at the other every five seconds, and what the others need to hear of the new life.
     const BACK_WITHIN: Duration = Duration::from_secs(30);
-    let mut floor = Floor::with_nodes(["press", "weld"]).await;
-    let copy = floor.path("copy");
-    copy_directory(floor.member("weld").data(), &copy);
-    floor.start(Plan::node("copy").in_directory(copy)).await;
+    let mut fixture = TestCluster::with_nodes(["press", "weld"]).await;
+    let copy = fixture.path("copy");
+    copy_directory(fixture.member("weld").data(), &copy);
+    fixture.start(Plan::node("copy").in_directory(copy)).await;
     for name in ["weld", "copy"] {
-        floor.member(name).logs(PATIENCE, &["ERROR", "another machine has this machine's identity"]).await;
+        fixture.member(name).logs(PATIENCE, &["ERROR", "another machine has this machine's identity"]).await;
     }
     // The others believe in one of the two, and that one goes.
-    let row = floor.sees("gateway", "weld", "takes part", |row| row.state == "alive").await;
+    let row = fixture.sees("gateway", "weld", "takes part", |row| row.state == "alive").await;
     let (goes, stays) =
-        if row.address == floor.member("weld").address() { ("weld", "copy") } else { ("copy", "weld") };
-    floor.member_mut(goes).kill();
+        if row.address == fixture.member("weld").address() { ("weld", "copy") } else { ("copy", "weld") };
+    fixture.member_mut(goes).kill();
     let killed = tokio::time::Instant::now();
-    let address = floor.member(stays).address();
+    let address = fixture.member(stays).address();
     let is_back = |row: &lineside_wire::MemberRow| row.state == "alive" && row.address == address;
-    floor.sees("gateway", stays, "takes part again", is_back).await;
+    fixture.sees("gateway", stays, "takes part again", is_back).await;
     let back_after = killed.elapsed();
-    let load = floor.load(2, 0).await;
-    load.answers_of(floor.member(stays).node(), 10).await;
+    let load = fixture.load(2, 0).await;
+    load.answers_of(fixture.member(stays).node(), 10).await;
     load.end().await.assert_nothing_lost();
     assert!(back_after < BACK_WITHIN, "{back_after:?}");
 }
@@ -189,9 +189,9 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
 
 #[tokio::test]
 async fn a_program_that_asks_for_what_is_not_its_roles_is_refused_and_goes_on() {
-    let mut floor = Floor::with_nodes(["press"]).await;
-    let program = Outsider::new(floor.identity(Role::Client));
-    let press = floor.member("press").address();
+    let mut fixture = TestCluster::with_nodes(["press"]).await;
+    let program = Outsider::new(fixture.identity(Role::Client));
+    let press = fixture.member("press").address();
     let model = lineside_wire::ModelParams { model: "add".parse().unwrap(), version: None };
 
     let greeted = program.greet(press).await.unwrap();
@@ -208,8 +208,8 @@ async fn a_program_that_asks_for_what_is_not_its_roles_is_refused_and_goes_on() 
         assert!(refused.contains(expected), "{method}: {refused}");
     }
     let _: Empty = program.ask(press, method::PING, &Empty {}).await.unwrap();
-    assert_eq!(greeted.identity.node, floor.member("press").node());
-    floor
+    assert_eq!(greeted.identity.node, fixture.member("press").node());
+    fixture
         .sees("gateway", "press", "still has its model", |row| {
             row.member.as_ref().is_some_and(|member| {
                 member.models.iter().all(|model| model.state == lineside_wire::ModelState::Ready)
@@ -219,18 +219,18 @@ async fn a_program_that_asks_for_what_is_not_its_roles_is_refused_and_goes_on() 
 }
 
 /// The life of a member as its own list has it.
-async fn life(floor: &Floor, name: &str) -> Life {
-    let row = floor.sees(name, name, "is there", |row| row.member.is_some()).await;
+async fn life(fixture: &TestCluster, name: &str) -> Life {
+    let row = fixture.sees(name, name, "is there", |row| row.member.is_some()).await;
     let state = row.member.expect("it was asked for");
     Life { node: state.node, epoch: state.epoch, address: state.address }
 }
 
 /// Every member still takes every other for living, with its own eyes.
-async fn still_alive(floor: &Floor, members: &[&str]) {
+async fn still_alive(fixture: &TestCluster, members: &[&str]) {
     for name in members {
-        let seen = floor.seen_by(name).await.unwrap();
+        let seen = fixture.seen_by(name).await.unwrap();
         for other in members {
-            let row = seen.members.iter().find(|row| row.node == floor.member(other).node());
+            let row = seen.members.iter().find(|row| row.node == fixture.member(other).node());
             assert_eq!(row.map(|row| row.state.as_str()), Some("alive"), "{name} about {other}");
         }
     }

@@ -3,7 +3,7 @@
 use std::{env, fs, path::Path, time::Duration};
 
 use lineside_client::Client;
-use lineside_tests::{Floor, Plan, eventually};
+use lineside_tests::{Plan, TestCluster, eventually};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -42,9 +42,9 @@ const SMOLLM2: Model = Model {
 
 impl Model {
     /// A member that serves it.
-    async fn serve(self) -> Floor {
-        let mut floor = Floor::empty(&[TALK.name]).await;
-        let folder = floor.models().join(self.name);
+    async fn serve(self) -> TestCluster {
+        let mut cluster = TestCluster::empty(&[TALK.name]).await;
+        let folder = cluster.models().join(self.name);
         if !folder.exists() {
             let real = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/real").join(self.name).join("1");
             fs::create_dir(&folder).unwrap();
@@ -54,9 +54,9 @@ impl Model {
         }
         fs::write(folder.join("model.toml"), format!("[generate]\ncache_bytes_max = {}\n", self.cache_bytes))
             .unwrap();
-        floor.start(Plan::up("press")).await;
-        floor.formed().await;
-        floor
+        cluster.start(Plan::up("press")).await;
+        cluster.formed().await;
+        cluster
     }
 
     /// One of two for each length. A tokenizer remembers up to 10,000 words, and to `talk` a prompt is one: ever new ones would
@@ -123,21 +123,21 @@ impl Model {
 
 #[tokio::test]
 async fn a_cache_takes_the_memory_of_the_tokens_in_it() {
-    let mut floor = Floor::empty(&[TALK.name]).await;
+    let mut cluster = TestCluster::empty(&[TALK.name]).await;
     // Eight rows of 128 MiB: where the system has huge pages, a token in each would take 32 MiB.
-    let config = floor.models().join("talk/config.json");
+    let config = cluster.models().join("talk/config.json");
     fs::write(&config, fs::read_to_string(&config).unwrap().replace("4096", "1048576")).unwrap();
-    floor.start(Plan::up("press")).await;
-    floor.formed().await;
-    let client = floor.client(&["press"]).await;
+    cluster.start(Plan::up("press")).await;
+    cluster.formed().await;
+    let client = cluster.client(&["press"]).await;
     let ask =
         async |prompt: &str| client.generate(TALK.name).prompt(prompt).max_tokens(5).send().await.unwrap();
     ask("first").await;
-    let before = floor.member("press").resident_bytes();
+    let before = cluster.member("press").resident_bytes();
     for prompt in ["a", "b", "c", "d", "e", "f", "g"] {
         ask(&prompt.repeat(9)).await;
     }
-    let taken = floor.member("press").resident_bytes().saturating_sub(before);
+    let taken = cluster.member("press").resident_bytes().saturating_sub(before);
     assert!(taken < 20 << 20, "{taken} bytes");
 }
 
@@ -147,19 +147,19 @@ async fn texts_of_all_lengths_and_callers_that_leave_take_no_more_memory_with_ti
     let minutes = env::var("LINESIDE_LONG_MINUTES").map_or(0, |minutes| minutes.parse().unwrap());
     let name = env::var("LINESIDE_LONG_MODEL").unwrap_or_else(|_| TALK.name.to_owned());
     let model = [TALK, SMOLLM2].into_iter().find(|model| model.name == name).expect("talk or smollm2");
-    let mut floor = model.serve().await;
-    let client = floor.client(&["press"]).await;
+    let mut cluster = model.serve().await;
+    let client = cluster.client(&["press"]).await;
     model.fill(&client).await;
     model.round(&client, 0).await;
 
-    let first = floor.member("press").resident_bytes();
+    let first = cluster.member("press").resident_bytes();
     let growth_max = (first / 5).min(32 << 20);
     let begun = Instant::now();
     let mut round = 0;
     while round < 4 || begun.elapsed() < Duration::from_secs(60 * minutes) {
         round += 1;
         model.round(&client, round).await;
-        let now = floor.member("press").resident_bytes();
+        let now = cluster.member("press").resident_bytes();
         let texts = round * CALLERS * model.texts as u64;
         println!(
             "{} s, {texts} texts: {} MiB, {} at first",

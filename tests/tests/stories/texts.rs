@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use futures_util::future::join_all;
 use lineside_client::CallError;
-use lineside_tests::{Floor, PATIENCE, Plan, eventually};
+use lineside_tests::{PATIENCE, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 
@@ -13,25 +13,26 @@ const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
 /// Tokens that the model has room for, and its prompts have a byte for each.
 const CONTEXT: usize = 4096;
 
-async fn line() -> Floor {
-    let mut floor = Floor::empty(&["talk"]).await;
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
-    floor
+async fn line() -> TestCluster {
+    let mut cluster = TestCluster::empty(&["talk"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
+    cluster
 }
 
 #[tokio::test]
 async fn the_command_line_and_every_protocol_get_the_same_text() {
-    let floor = line().await;
+    let cluster = line().await;
     for machine in ["gateway", "press"] {
-        let told = floor.lineside(machine, &["run", "talk", "What comes?"]).await;
+        let told = cluster.lineside(machine, &["run", "talk", "What comes?"]).await;
         assert_eq!((told.code, told.stdout.as_str()), (Some(0), "abcdefghijklmnopqrstuvwxyz\n"), "{told:?}");
     }
-    let told =
-        floor.lineside("gateway", &["run", "talk", "--raw", "abc", "--max-tokens", "4", "-o", "json"]).await;
+    let told = cluster
+        .lineside("gateway", &["run", "talk", "--raw", "abc", "--max-tokens", "4", "-o", "json"])
+        .await;
     let told: Value = serde_json::from_str(&told.stdout).unwrap();
     assert_eq!((&told["text"], &told["reason"]), (&json!("defg"), &json!("length")));
 
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let chat = json!({"messages": [{"role": "user", "content": "What comes?"}]});
     for (path, body, text) in [
         ("/v1/chat/completions", chat.clone(), "/choices/0/message/content"),
@@ -47,44 +48,44 @@ async fn the_command_line_and_every_protocol_get_the_same_text() {
         let read = answer.json();
         assert_eq!(read.pointer(text), Some(&json!(ALPHABET)), "{path}: {read}");
     }
-    let listed = floor.lineside("gateway", &["models", "talk"]).await;
+    let listed = cluster.lineside("gateway", &["models", "talk"]).await;
     assert!(listed.stdout.contains("chat, 8 at once, of at most 4096 tokens"), "{listed:?}");
 }
 
 #[tokio::test]
 async fn a_file_of_llama_cpp_is_copied_into_the_models_of_a_node_and_chats() {
-    let mut floor = Floor::empty(&["spell"]).await;
-    floor.start(Plan::up("press")).await;
-    let file = floor.models().join("spell/spell.gguf");
-    fs::copy(&file, floor.models().join("again.gguf")).unwrap();
+    let mut cluster = TestCluster::empty(&["spell"]).await;
+    cluster.start(Plan::up("press")).await;
+    let file = cluster.models().join("spell/spell.gguf");
+    fs::copy(&file, cluster.models().join("again.gguf")).unwrap();
     for model in ["spell", "again"] {
         eventually(&format!("{model} chats"), PATIENCE, async || {
             let asked = ["run", model, "--temperature", "0", "What comes?"];
-            let told = floor.lineside("press", &asked).await;
+            let told = cluster.lineside("press", &asked).await;
             if told.stdout.trim_end() == ALPHABET { Ok(()) } else { Err(format!("{told:?}")) }
         })
         .await;
     }
-    let listed = floor.lineside("press", &["models", "again"]).await.stdout;
+    let listed = cluster.lineside("press", &["models", "again"]).await.stdout;
     assert!(listed.contains("of the family llama in Q8_0, with a context of 2048 tokens"), "{listed}");
 
     // What is no whole file says so, and the others go on.
-    fs::write(floor.models().join("half.gguf"), &fs::read(&file).unwrap()[..9_000]).unwrap();
+    fs::write(cluster.models().join("half.gguf"), &fs::read(&file).unwrap()[..9_000]).unwrap();
     eventually("half a file is refused", PATIENCE, async || {
-        let listed = floor.lineside("press", &["models", "half"]).await.stdout;
+        let listed = cluster.lineside("press", &["models", "half"]).await.stdout;
         if listed.contains("copy it again") { Ok(()) } else { Err(listed) }
     })
     .await;
-    let told = floor.lineside("press", &["run", "again", "--temperature", "0", "--raw", "wx"]).await;
+    let told = cluster.lineside("press", &["run", "again", "--temperature", "0", "--raw", "wx"]).await;
     assert_eq!(told.stdout, "yz\n", "{told:?}");
 }
 
 #[tokio::test]
 async fn texts_go_on_elsewhere_when_their_node_dies() {
-    let mut floor = Floor::empty(&["talk"]).await;
+    let mut cluster = TestCluster::empty(&["talk"]).await;
     let nodes = ["press", "weld", "paint"].map(Plan::node);
-    floor.start_all([Plan::gateway("gateway")].into_iter().chain(nodes)).await;
-    let client = floor.client(&["gateway"]).await;
+    cluster.start_all([Plan::gateway("gateway")].into_iter().chain(nodes)).await;
+    let client = cluster.client(&["gateway"]).await;
     // Behind this letter the model never ends.
     let ask = || client.generate("talk").prompt("~").max_tokens(1500).patience(PATIENCE);
     let undisturbed = ask().send().await.unwrap();
@@ -95,8 +96,8 @@ async fn texts_go_on_elsewhere_when_their_node_dies() {
         written.push(text.next().await.unwrap().unwrap().text);
         texts.push(text);
     }
-    let writes = floor.name_of(texts[0].node).to_owned();
-    floor.member_mut(&writes).kill();
+    let writes = cluster.name_of(texts[0].node).to_owned();
+    cluster.member_mut(&writes).kill();
     for (mut text, mut written) in texts.into_iter().zip(written) {
         let end = loop {
             let item = text.next().await.unwrap().expect("an end");
@@ -116,15 +117,15 @@ async fn texts_go_on_elsewhere_when_their_node_dies() {
 
 #[tokio::test]
 async fn a_text_of_many_pages_goes_on_elsewhere_too() {
-    let mut floor = Floor::empty(&["talk"]).await;
-    let config = floor.models().join("talk/config.json");
+    let mut cluster = TestCluster::empty(&["talk"]).await;
+    let config = cluster.models().join("talk/config.json");
     let long = fs::read_to_string(&config).unwrap().replace("4096", "16384");
     fs::write(&config, long).unwrap();
-    floor.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
-    let client = floor.client(&["gateway"]).await;
+    cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
+    let client = cluster.client(&["gateway"]).await;
     let ask = client.generate("talk").prompt("~").max_tokens(15_000).patience(PATIENCE);
     let mut text = ask.stream().await.unwrap();
-    let writes = if text.node == floor.member("press").node() { "press" } else { "weld" };
+    let writes = if text.node == cluster.member("press").node() { "press" } else { "weld" };
     let mut tokens = 0;
     let end = loop {
         let item = text.next().await.unwrap().expect("an end");
@@ -134,7 +135,7 @@ async fn a_text_of_many_pages_goes_on_elsewhere_too() {
         tokens += 1;
         // More than the params of a call have room for.
         if tokens == 11_500 {
-            floor.member_mut(writes).kill();
+            cluster.member_mut(writes).kill();
         }
     };
     assert_eq!((tokens, end.completion_tokens), (15_000, 15_000), "as if nothing had been");
@@ -142,8 +143,8 @@ async fn a_text_of_many_pages_goes_on_elsewhere_too() {
 
 #[tokio::test]
 async fn a_short_schema_that_stands_for_gigabytes_is_refused_and_the_next_text_is_written() {
-    let floor = line().await;
-    let mut http = floor.http("gateway");
+    let cluster = line().await;
+    let mut http = cluster.http("gateway");
     // Each part holds the one before it twice, with a rule more, for which it is copied.
     let part = |before: usize| {
         let more = json!({"type": "object", "properties": {"more": {"type": "null"}}});
@@ -156,19 +157,19 @@ async fn a_short_schema_that_stands_for_gigabytes_is_refused_and_the_next_text_i
     let chat = json!({"messages": [{"role": "user", "content": "Which part?"}], "response_format": format});
     let refused = http.post("/v1/chat/completions", &[], chat.to_string().as_bytes()).await.unwrap();
     assert!(refused.status == 400 && refused.text().contains("128 MiB"), "{}", refused.text());
-    let told = floor.lineside("gateway", &["run", "talk", "--raw", "wx"]).await;
+    let told = cluster.lineside("gateway", &["run", "talk", "--raw", "wx"]).await;
     assert_eq!(told.stdout, "yz\n", "{told:?}");
 }
 
 #[tokio::test]
 async fn an_overlong_prompt_is_rejected_before_all_of_it_is_tokenised() {
-    let mut floor = Floor::empty(&["talk"]).await;
-    floor.start(Plan::up("press")).await;
-    let mut http = floor.http("press");
+    let mut cluster = TestCluster::empty(&["talk"]).await;
+    cluster.start(Plan::up("press")).await;
+    let mut http = cluster.http("press");
     let chat = |content: &str| json!({"messages": [{"role": "user", "content": content}]}).to_string();
     eventually("talk chats", PATIENCE, async || {
         let served =
-            floor.http("press").post("/v1/chat/completions", &[], chat("?").as_bytes()).await.unwrap();
+            cluster.http("press").post("/v1/chat/completions", &[], chat("?").as_bytes()).await.unwrap();
         if served.status == 200 { Ok(()) } else { Err(served.text()) }
     })
     .await;
@@ -184,8 +185,8 @@ async fn an_overlong_prompt_is_rejected_before_all_of_it_is_tokenised() {
 
 #[tokio::test]
 async fn json_meets_its_schema_also_when_its_node_dies_in_the_middle() {
-    let mut floor = line().await;
-    let client = floor.client(&["gateway"]).await;
+    let mut cluster = line().await;
+    let client = cluster.client(&["gateway"]).await;
     let schema = json!({"type": "array", "items": {"enum": ["lid", "gear"]}, "minItems": 30, "maxItems": 30});
     let mut text = client
         .generate("talk")
@@ -196,8 +197,8 @@ async fn json_meets_its_schema_also_when_its_node_dies_in_the_middle() {
         .await
         .unwrap();
     let mut written = text.next().await.unwrap().unwrap().text;
-    let writes = if text.node == floor.member("press").node() { "press" } else { "weld" };
-    floor.member_mut(writes).kill();
+    let writes = if text.node == cluster.member("press").node() { "press" } else { "weld" };
+    cluster.member_mut(writes).kill();
     while let Some(item) = text.next().await.unwrap() {
         written += &item.text;
     }
@@ -208,7 +209,7 @@ async fn json_meets_its_schema_also_when_its_node_dies_in_the_middle() {
         "{written}"
     );
 
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let format = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["lid", "gear"]}}});
     let chat = json!({"messages": [{"role": "user", "content": "Which part?"}], "response_format": format});
     for (path, body, text) in [
@@ -228,8 +229,8 @@ async fn json_meets_its_schema_also_when_its_node_dies_in_the_middle() {
 
 #[tokio::test]
 async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
-    let mut floor = line().await;
-    let client = floor.client(&["gateway"]).await;
+    let mut cluster = line().await;
+    let client = cluster.client(&["gateway"]).await;
     // More than all rows of both nodes: they would wait for ever, if those before them had not left.
     for _ in 0..40 {
         let mut text = client.generate("talk").prompt("~").stream().await.unwrap();
@@ -237,8 +238,8 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
     }
     let mut running = client.generate("talk").prompt("~").max_tokens(2000).stream().await.unwrap();
     running.next().await.unwrap();
-    floor.member("press").terminate();
-    floor.member("weld").terminate();
+    cluster.member("press").terminate();
+    cluster.member("weld").terminate();
     let whole = async {
         let mut tokens = 1;
         while let Some(item) = running.next().await.unwrap() {
@@ -248,7 +249,7 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
     };
     assert_eq!(timeout(PATIENCE, whole).await.expect("the text ends"), 2000);
     for name in ["press", "weld"] {
-        assert!(floor.member_mut(name).ended(PATIENCE).await.success(), "{name}");
+        assert!(cluster.member_mut(name).ended(PATIENCE).await.success(), "{name}");
     }
     eventually("nobody serves", Duration::from_secs(20), async || {
         match client.generate("talk").ask("?").send().await {
@@ -263,23 +264,23 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
 
 #[tokio::test]
 async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
-    let mut floor = Floor::empty(&["talk"]).await;
+    let mut cluster = TestCluster::empty(&["talk"]).await;
     // A folder of which a part was not copied.
-    let torn = floor.models().join("torn");
+    let torn = cluster.models().join("torn");
     std::fs::create_dir(&torn).unwrap();
-    for entry in std::fs::read_dir(floor.models().join("talk")).unwrap().flatten() {
+    for entry in std::fs::read_dir(cluster.models().join("talk")).unwrap().flatten() {
         if entry.file_name() != "tokenizer.json" {
             std::fs::copy(entry.path(), torn.join(entry.file_name())).unwrap();
         }
     }
-    floor.start(Plan::up("press")).await;
-    floor.formed().await;
-    let client = floor.client(&["press"]).await;
+    cluster.start(Plan::up("press")).await;
+    cluster.formed().await;
+    let client = cluster.client(&["press"]).await;
     let mut running =
         client.generate("talk").prompt("~").max_tokens(2000).patience(PATIENCE).stream().await.unwrap();
     running.next().await.unwrap();
 
-    let mut http = floor.http("press");
+    let mut http = cluster.http("press");
     let prompt = |more: Value| {
         let mut body = json!({"model": "talk", "prompt": "a"});
         body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -305,7 +306,7 @@ async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
     // Somebody who never reads what was written for it.
     let body = prompt(json!({"prompt": "~", "stream": true, "max_tokens": 4000})).to_string();
     let head = format!("POST /v1/completions HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", body.len());
-    let mut deaf = TcpStream::connect(floor.member("press").http_address()).await.unwrap();
+    let mut deaf = TcpStream::connect(cluster.member("press").http_address()).await.unwrap();
     deaf.write_all((head + &body).as_bytes()).await.unwrap();
     let rest = async {
         let mut tokens = 1;
@@ -319,13 +320,13 @@ async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
 
 #[tokio::test]
 async fn a_text_may_have_the_whole_cache_and_short_ones_share_it() {
-    let mut floor = Floor::empty(&["talk"]).await;
+    let mut cluster = TestCluster::empty(&["talk"]).await;
     // Room for 8,192 tokens: eight texts of a quarter of the context, or two of all of it.
     let settings = "[generate]\ncache_bytes_max = 1048576\nthreads = 2\nspinning = false\n";
-    fs::write(floor.models().join("talk/model.toml"), settings).unwrap();
-    floor.start(Plan::up("press")).await;
-    floor.formed().await;
-    let listed = floor.lineside("press", &["models", "talk"]).await.stdout;
+    fs::write(cluster.models().join("talk/model.toml"), settings).unwrap();
+    cluster.start(Plan::up("press")).await;
+    cluster.formed().await;
+    let listed = cluster.lineside("press", &["models", "talk"]).await.stdout;
     for words in [
         "of at most 4096 tokens",
         "holds 8 generations of 1024 tokens",
@@ -334,7 +335,7 @@ async fn a_text_may_have_the_whole_cache_and_short_ones_share_it() {
         assert!(listed.contains(words), "{words}: {listed}");
     }
 
-    let client = floor.client(&["press"]).await;
+    let client = cluster.client(&["press"]).await;
     let ask = async |prompt: usize| {
         let prompt = "~".repeat(prompt);
         client.generate("talk").prompt(&prompt).patience(PATIENCE).send().await.unwrap().end.completion_tokens

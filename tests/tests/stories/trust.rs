@@ -4,8 +4,8 @@ use std::{fs, net::UdpSocket, time::Duration};
 
 use lineside_certs::Token;
 use lineside_mesh::DialError;
-use lineside_tests::{Floor, Http, Outsider, PATIENCE, Plan, eventually};
-use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, Role, method};
+use lineside_tests::{Http, Outsider, PATIENCE, Plan, TestCluster, eventually};
+use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, Role, method, wall_clock};
 
 /// Revocation reaches every member within this.
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
@@ -19,77 +19,75 @@ fn founder() -> Plan {
 
 #[tokio::test]
 async fn the_printed_line_is_all_that_a_second_machine_needs() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    let token = floor.member("office").printed_token().await;
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let token = cluster.member("office").printed_token().await;
     // No seed and no mDNS: what the line says is where the cluster is.
-    floor.start(Plan::node("weld").set("member.seeds", "").joining(&token)).await;
-    floor.formed().await;
+    cluster.start(Plan::node("weld").set("member.seeds", "").joining(&token)).await;
+    cluster.formed().await;
 
-    let again = floor.fails(Plan::node("paint").set("member.seeds", "").joining(&token)).await;
+    let again = cluster.fails(Plan::node("paint").set("member.seeds", "").joining(&token)).await;
     assert_ne!(again.code, Some(0), "a token was used twice");
     assert!(again.stderr.contains("lineside token create"), "{}", again.stderr);
-    assert!(!floor.path("paint").join("identity").exists(), "a refused machine has an identity");
+    assert!(!cluster.path("paint").join("identity").exists(), "a refused machine has an identity");
     // The flag may stay, in a service's unit say: the machine is a member already.
-    floor.member_mut("weld").kill();
-    floor.restart("weld").await;
-    floor.formed().await;
+    cluster.member_mut("weld").kill();
+    cluster.restart("weld").await;
+    cluster.formed().await;
 }
 
 #[tokio::test]
 async fn tokens_outlive_the_holder_of_the_key_and_fit_one_role() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    let token = floor.token("office", Role::Gateway, &[]).await;
-    floor.member_mut("office").kill();
-    floor.restart("office").await;
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let token = cluster.token("office", Role::Gateway, &[]).await;
+    cluster.member_mut("office").kill();
+    cluster.restart("office").await;
 
-    let wrong = floor.fails(Plan::node("weld").joining(&token)).await;
+    let wrong = cluster.fails(Plan::node("weld").joining(&token)).await;
     assert!(wrong.stderr.contains("role"), "{}", wrong.stderr);
-    floor.start(Plan::gateway("gateway").joining(&token)).await;
-    floor.formed().await;
+    cluster.start(Plan::gateway("gateway").joining(&token)).await;
+    cluster.formed().await;
 }
 
 #[tokio::test]
 async fn a_token_of_another_cluster_is_refused_by_the_joiner_itself() {
-    let floor = Floor::founded(&["add"], founder()).await;
-    let other =
-        lineside_certs::Authority::create(&floor.path("other"), "other", std::time::SystemTime::now())
-            .unwrap();
+    let cluster = TestCluster::founded(&["add"], founder()).await;
+    let other = lineside_certs::Authority::create(&cluster.path("other"), "other", wall_clock()).unwrap();
     let order =
         lineside_certs::TokenOrder { role: Role::Node, name: None, lifetime: lineside_certs::TOKEN_LIFETIME };
-    let token = other.create_token(&order, std::time::SystemTime::now()).unwrap();
-    let token = token.at(vec![floor.member("office").address().to_string()]).to_string();
+    let token = other.create_token(&order, wall_clock()).unwrap();
+    let token = token.at(vec![cluster.member("office").address().to_string()]).to_string();
 
-    let refused = floor.fails(Plan::node("weld").joining(&token)).await;
+    let refused = cluster.fails(Plan::node("weld").joining(&token)).await;
     assert!(refused.stderr.contains("fingerprint"), "{}", refused.stderr);
-    let audit = fs::read_to_string(floor.member("office").data().join("ca/audit.jsonl")).unwrap();
+    let audit = fs::read_to_string(cluster.member("office").data().join("ca/audit.jsonl")).unwrap();
     assert!(!audit.contains("token_refused"), "the joiner sent something: {audit}");
 }
 
 #[tokio::test]
 async fn a_line_whose_first_address_is_dead_leads_to_the_second() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    let token: Token = floor.token("office", Role::Node, &[]).await.parse().unwrap();
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let token: Token = cluster.token("office", Role::Node, &[]).await.parse().unwrap();
     // Somebody has the port, and says nothing.
     let dead = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let addresses = [dead.local_addr().unwrap(), floor.member("office").address()];
+    let addresses = [dead.local_addr().unwrap(), cluster.member("office").address()];
     let token = token.at(addresses.map(|address| address.to_string()).into());
-    floor.start(Plan::node("weld").set("member.seeds", "").joining(&token.to_string())).await;
-    floor.formed().await;
+    cluster.start(Plan::node("weld").set("member.seeds", "").joining(&token.to_string())).await;
+    cluster.formed().await;
 }
 
 #[tokio::test]
 async fn an_admin_of_a_day_may_change_models_and_a_program_may_not() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    floor.formed().await;
-    let [admin, program] = ["admin", "program"].map(|name| floor.path(name).display().to_string());
-    let made = floor.lineside("office", &["certs", "admin", "--out", &admin]).await;
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    cluster.formed().await;
+    let [admin, program] = ["admin", "program"].map(|name| cluster.path(name).display().to_string());
+    let made = cluster.lineside("office", &["certs", "admin", "--out", &admin]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     let issue = ["certs", "issue", "--role", "client", "--name", "camera", "--out", &program];
-    let made = floor.lineside("office", &issue).await;
+    let made = cluster.lineside("office", &issue).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
 
     let unload =
-        async |who: &str| floor.lineside("office", &["models", "unload", "add", "--identity", who]).await;
+        async |who: &str| cluster.lineside("office", &["models", "unload", "add", "--identity", who]).await;
     unload(&program).await.assert_failed(1, &["the role client may not call models.unload"]);
     let unloaded = unload(&admin).await;
     assert_eq!(unloaded.code, Some(0), "{unloaded:?}");
@@ -98,46 +96,47 @@ async fn an_admin_of_a_day_may_change_models_and_a_program_may_not() {
             .as_ref()
             .is_some_and(|state| state.models.iter().all(|model| model.state != ModelState::Ready))
     };
-    floor.sees("office", "office", "has unloaded its model", is_unloaded).await;
+    cluster.sees("office", "office", "has unloaded its model", is_unloaded).await;
 }
 
 #[tokio::test]
 async fn a_machine_that_no_network_reaches_joins_by_files() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    let data = floor.path("weld");
-    let [request, answer] = ["request.pem", "answer.pem"].map(|name| floor.path(name).display().to_string());
-    let asked = floor.lineside_in(&data, &["certs", "request", "--name", "weld", "--out", &request]).await;
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let data = cluster.path("weld");
+    let [request, answer] =
+        ["request.pem", "answer.pem"].map(|name| cluster.path(name).display().to_string());
+    let asked = cluster.lineside_in(&data, &["certs", "request", "--name", "weld", "--out", &request]).await;
     assert_eq!(asked.code, Some(0), "{}", asked.stderr);
     let sign = ["certs", "sign", &request, "--role", "node", "--name", "weld", "--out", &answer];
-    let signed = floor.lineside("office", &sign).await;
+    let signed = cluster.lineside("office", &sign).await;
     assert_eq!(signed.code, Some(0), "{}", signed.stderr);
     for file in [&request, &answer] {
         assert!(!fs::read_to_string(file).unwrap().contains("PRIVATE KEY"), "a key is on the stick");
     }
-    let installed = floor.lineside_in(&data, &["certs", "install", &answer]).await;
+    let installed = cluster.lineside_in(&data, &["certs", "install", &answer]).await;
     assert_eq!(installed.code, Some(0), "{}", installed.stderr);
 
-    floor.start(Plan::node("weld").in_directory(data)).await;
-    floor.formed().await;
+    cluster.start(Plan::node("weld").in_directory(data)).await;
+    cluster.formed().await;
 }
 
 #[tokio::test]
 async fn a_revoked_node_is_out_within_five_seconds_and_nothing_is_lost() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    floor.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
-    let load = floor.load(4, 4).await;
-    let weld = floor.member("weld").node();
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    cluster.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
+    let load = cluster.load(4, 4).await;
+    let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
     // What paint writes has to wait: as on a disk that hangs.
-    let hangs = fs::File::open(floor.member("paint").data().join("identity")).unwrap();
+    let hangs = fs::File::open(cluster.member("paint").data().join("identity")).unwrap();
     hangs.lock().unwrap();
 
-    let revoked = floor.lineside("office", &["certs", "revoke", "weld"]).await;
+    let revoked = cluster.lineside("office", &["certs", "revoke", "weld"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     for name in ["office", "paint", "gateway"] {
         let what = format!("{name} has closed its connection with weld");
         eventually(&what, REVOKED_WITHIN, async || {
-            let log = floor.member(name).log();
+            let log = cluster.member(name).log();
             let closed = log.lines().any(|line| line.contains("revoked") && line.contains(&weld.to_string()));
             if closed { Ok(()) } else { Err("not yet".to_owned()) }
         })
@@ -157,27 +156,27 @@ async fn a_revoked_node_is_out_within_five_seconds_and_nothing_is_lost() {
     load.end().await.assert_nothing_lost();
 
     // Not by coming back either.
-    floor.member_mut("weld").kill();
-    floor.restart("weld").await;
-    floor.member("weld").logs(PATIENCE, &["revoked"]).await;
-    floor.sees("paint", "weld", "was revoked", |row| row.state == "revoked").await;
-    let told = floor.lineside("office", &["status"]).await;
+    cluster.member_mut("weld").kill();
+    cluster.restart("weld").await;
+    cluster.member("weld").logs(PATIENCE, &["revoked"]).await;
+    cluster.sees("paint", "weld", "was revoked", |row| row.state == "revoked").await;
+    let told = cluster.lineside("office", &["status"]).await;
     assert_eq!(told.code, Some(0), "whoever was shut out is missed: {told:?}");
 }
 
 #[tokio::test]
 async fn what_is_revoked_while_the_holder_of_the_key_is_off_is_out_when_it_starts() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    floor.join_all("office", [Plan::node("weld"), Plan::gateway("gateway")]).await;
-    floor.member_mut("office").kill();
-    let revoked = floor.lineside("office", &["certs", "revoke", "weld"]).await;
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    cluster.join_all("office", [Plan::node("weld"), Plan::gateway("gateway")]).await;
+    cluster.member_mut("office").kill();
+    let revoked = cluster.lineside("office", &["certs", "revoke", "weld"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
 
-    floor.restart("office").await;
+    cluster.restart("office").await;
     for name in ["office", "gateway"] {
-        floor.sees(name, "weld", "takes no part", |row| row.state != "alive").await;
+        cluster.sees(name, "weld", "takes no part", |row| row.state != "alive").await;
     }
-    let mut http = floor.http("gateway");
+    let mut http = cluster.http("gateway");
     let number = "lineside_trust_list_number";
     eventually("the gateway goes by the newest list", PATIENCE, async || {
         match metric(&mut http, number).await? {
@@ -191,45 +190,45 @@ async fn what_is_revoked_while_the_holder_of_the_key_is_off_is_out_when_it_start
 #[tokio::test]
 async fn a_second_holder_of_the_key_does_all_that_the_first_did_and_the_first_learns_of_it() {
     let office = founder().set("certs.member_lifetime", SHORT_LIFE);
-    let mut floor = Floor::founded(&["add"], office).await;
+    let mut cluster = TestCluster::founded(&["add"], office).await;
     let spare = Plan::node("spare").set("certs.member_lifetime", SHORT_LIFE);
-    floor.join_all("office", [spare, Plan::node("weld"), Plan::gateway("gateway")]).await;
-    floor.member_mut("spare").kill();
-    copy(&floor.member("office").data().join("ca"), &floor.member("spare").data().join("ca"));
-    floor.restart("spare").await;
-    floor.sees("gateway", "spare", "holds the key", holds_key).await;
+    cluster.join_all("office", [spare, Plan::node("weld"), Plan::gateway("gateway")]).await;
+    cluster.member_mut("spare").kill();
+    copy(&cluster.member("office").data().join("ca"), &cluster.member("spare").data().join("ca"));
+    cluster.restart("spare").await;
+    cluster.sees("gateway", "spare", "holds the key", holds_key).await;
 
-    floor.member_mut("office").kill();
-    let first = expiry(&floor, "gateway").await;
-    renewed_after(&floor, "gateway", first).await;
-    let token = floor.token("spare", Role::Node, &[]).await;
-    floor.start(Plan::node("lathe").joining(&token)).await;
-    let revoked = floor.lineside("spare", &["certs", "revoke", "weld"]).await;
+    cluster.member_mut("office").kill();
+    let first = expiry(&cluster, "gateway").await;
+    renewed_after(&cluster, "gateway", first).await;
+    let token = cluster.token("spare", Role::Node, &[]).await;
+    cluster.start(Plan::node("lathe").joining(&token)).await;
+    let revoked = cluster.lineside("spare", &["certs", "revoke", "weld"]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
-    floor.sees("gateway", "weld", "takes no part", |row| row.state != "alive").await;
+    cluster.sees("gateway", "weld", "takes no part", |row| row.state != "alive").await;
 
     // What the first one signs next is not less than that.
-    floor.restart("office").await;
-    let audit = floor.member("office").data().join("ca/audit.jsonl");
+    cluster.restart("office").await;
+    let audit = cluster.member("office").data().join("ca/audit.jsonl");
     eventually("the first holder has taken in what the second did", PATIENCE, async || {
         let audit = fs::read_to_string(&audit).unwrap();
         if audit.contains("trust_merged") { Ok(()) } else { Err(audit) }
     })
     .await;
-    let last = expiry(&floor, "gateway").await;
-    renewed_after(&floor, "gateway", last).await;
-    floor.sees("office", "weld", "takes no part", |row| row.state != "alive").await;
+    let last = expiry(&cluster, "gateway").await;
+    renewed_after(&cluster, "gateway", last).await;
+    cluster.sees("office", "weld", "takes no part", |row| row.state != "alive").await;
 }
 
 #[tokio::test]
 async fn a_live_connection_of_a_revoked_program_is_closed_and_none_is_made_again() {
-    let mut floor = Floor::founded(&["add"], founder()).await;
-    let identity = floor.identity(Role::Client);
+    let mut cluster = TestCluster::founded(&["add"], founder()).await;
+    let identity = cluster.identity(Role::Client);
     let program = Outsider::new(std::sync::Arc::clone(&identity));
-    let office = floor.member("office").address();
+    let office = cluster.member("office").address();
     let _: Empty = program.ask(office, method::PING, &Empty {}).await.unwrap();
 
-    let revoked = floor.lineside("office", &["certs", "revoke", &identity.holder().serial]).await;
+    let revoked = cluster.lineside("office", &["certs", "revoke", &identity.holder().serial]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     let refused = eventually("the program is shut out", REVOKED_WITHIN, async || {
         match program.ask::<_, Empty>(office, method::PING, &Empty {}).await {
@@ -250,57 +249,58 @@ async fn a_live_connection_of_a_revoked_program_is_closed_and_none_is_made_again
 
 #[tokio::test]
 async fn certificates_renew_under_load_also_after_a_rest_of_the_authority() {
-    let mut floor = Floor::founded(&["add"], founder().set("certs.member_lifetime", SHORT_LIFE)).await;
-    floor.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
-    let load = floor.load(50, 50).await;
-    let first = expiry(&floor, "weld").await;
-    let second = renewed_after(&floor, "weld", first).await;
-    renewed_after(&floor, "weld", second).await;
+    let mut cluster =
+        TestCluster::founded(&["add"], founder().set("certs.member_lifetime", SHORT_LIFE)).await;
+    cluster.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
+    let load = cluster.load(50, 50).await;
+    let first = expiry(&cluster, "weld").await;
+    let second = renewed_after(&cluster, "weld", first).await;
+    renewed_after(&cluster, "weld", second).await;
 
-    floor.member_mut("office").kill();
-    let mut http = floor.http("gateway");
+    cluster.member_mut("office").kill();
+    let mut http = cluster.http("gateway");
     eventually("two renewals have failed", PATIENCE, async || {
         let failed = metric(&mut http, "lineside_certificate_renewals_total{result=\"failed\"}").await?;
         if failed >= 2.0 { Ok(()) } else { Err(format!("{failed} failed")) }
     })
     .await;
     load.answers(50).await;
-    floor.restart("office").await;
-    let last = expiry(&floor, "weld").await;
-    renewed_after(&floor, "weld", last).await;
+    cluster.restart("office").await;
+    let last = expiry(&cluster, "weld").await;
+    renewed_after(&cluster, "weld", last).await;
     load.answers(50).await;
     load.end().await.assert_nothing_lost();
 }
 
 #[tokio::test]
 async fn the_authority_is_rotated_under_load_and_a_machine_that_was_off_follows() {
-    let mut floor = Floor::founded(&["add"], founder().set("certs.member_lifetime", "120s")).await;
-    floor.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
-    let load = floor.load(4, 4).await;
+    let mut cluster = TestCluster::founded(&["add"], founder().set("certs.member_lifetime", "120s")).await;
+    cluster.join_all("office", [Plan::node("weld"), Plan::node("paint"), Plan::gateway("gateway")]).await;
+    let load = cluster.load(4, 4).await;
     load.answers(20).await;
-    floor.member_mut("paint").kill();
+    cluster.member_mut("paint").kill();
 
-    let started = floor.lineside("office", &["certs", "rotate-ca", "start"]).await;
+    let started = cluster.lineside("office", &["certs", "rotate-ca", "start"]).await;
     assert_eq!(started.code, Some(0), "{}", started.stderr);
     for name in ["office", "weld", "gateway"] {
-        floor.sees("gateway", name, "is of the second generation", |row| generation(row) == 2).await;
+        cluster.sees("gateway", name, "is of the second generation", |row| generation(row) == 2).await;
     }
-    let early = floor.lineside("office", &["certs", "rotate-ca", "finish"]).await;
+    let early = cluster.lineside("office", &["certs", "rotate-ca", "finish"]).await;
     early.assert_failed(1, &["paint", "--force"]);
 
-    floor.restart("paint").await;
-    floor.sees("gateway", "paint", "is of the second generation", |row| generation(row) == 2).await;
-    load.answers_of(floor.member("paint").node(), 20).await;
+    cluster.restart("paint").await;
+    cluster.sees("gateway", "paint", "is of the second generation", |row| generation(row) == 2).await;
+    load.answers_of(cluster.member("paint").node(), 20).await;
     load.end().await.assert_nothing_lost();
 
     // By force: those who watch and call for this test have certificates of the first generation, which nobody renews.
-    let finished = floor.lineside("office", &["certs", "rotate-ca", "finish", "--force"]).await;
+    let finished = cluster.lineside("office", &["certs", "rotate-ca", "finish", "--force"]).await;
     assert_eq!(finished.code, Some(0), "{}", finished.stderr);
     // The identities of this test are of the first generation, too: from here on the office itself is asked.
-    let token = floor.token("office", Role::Node, &[]).await;
-    floor.start(Plan::node("lathe").joining(&token)).await;
+    let token = cluster.token("office", Role::Node, &[]).await;
+    cluster.start(Plan::node("lathe").joining(&token)).await;
     eventually("all five are alive, of the second generation", PATIENCE, async || {
-        let told = floor.lineside("office", &["members", "-o", "json"]).await;
+        let told = cluster.lineside("office", &["members", "-o", "json"]).await;
         let list: MembersResult =
             serde_json::from_str(&told.stdout).map_err(|error| format!("{error}: {told:?}"))?;
         let good = |row: &&MemberRow| row.state == "alive" && generation(row) == 2;
@@ -314,22 +314,22 @@ async fn the_authority_is_rotated_under_load_and_a_machine_that_was_off_follows(
 
 #[tokio::test]
 async fn members_that_start_again_in_the_middle_of_a_rotation_come_out_of_it() {
-    let mut floor = Floor::founded(&["add"], founder().set("certs.member_lifetime", "60s")).await;
-    floor.join_all("office", [Plan::node("weld"), Plan::gateway("gateway")]).await;
-    let started = floor.lineside("office", &["certs", "rotate-ca", "start"]).await;
+    let mut cluster = TestCluster::founded(&["add"], founder().set("certs.member_lifetime", "60s")).await;
+    cluster.join_all("office", [Plan::node("weld"), Plan::gateway("gateway")]).await;
+    let started = cluster.lineside("office", &["certs", "rotate-ca", "start"]).await;
     assert_eq!(started.code, Some(0), "{}", started.stderr);
     // The list is on its way, some have it, nobody needs to have renewed.
     for name in ["weld", "office"] {
-        floor.member_mut(name).kill();
-        floor.restart(name).await;
+        cluster.member_mut(name).kill();
+        cluster.restart(name).await;
     }
     for name in ["office", "weld", "gateway"] {
-        floor.sees("gateway", name, "is of the second generation", |row| generation(row) == 2).await;
+        cluster.sees("gateway", name, "is of the second generation", |row| generation(row) == 2).await;
     }
     // And again with a certificate of the second, while the first is still trusted.
-    floor.member_mut("weld").kill();
-    floor.restart("weld").await;
-    floor.formed().await;
+    cluster.member_mut("weld").kill();
+    cluster.restart("weld").await;
+    cluster.formed().await;
 }
 
 fn holds_key(row: &MemberRow) -> bool {
@@ -347,17 +347,18 @@ fn generation(row: &MemberRow) -> u32 {
 }
 
 /// When a member's certificate ends, as the office sees it.
-async fn expiry(floor: &Floor, name: &str) -> u64 {
-    let row = floor.sees("gateway", name, "says when its certificate ends", |row| row.member.is_some()).await;
+async fn expiry(cluster: &TestCluster, name: &str) -> u64 {
+    let row =
+        cluster.sees("gateway", name, "says when its certificate ends", |row| row.member.is_some()).await;
     row.member.map_or(0, |member| member.certificate_expires)
 }
 
 /// Waits for a later certificate of a member.
-async fn renewed_after(floor: &Floor, name: &str, before: u64) -> u64 {
+async fn renewed_after(cluster: &TestCluster, name: &str, before: u64) -> u64 {
     let later =
         |row: &MemberRow| row.member.as_ref().is_some_and(|member| before < member.certificate_expires);
-    floor.sees("gateway", name, "has a new certificate", later).await;
-    expiry(floor, name).await
+    cluster.sees("gateway", name, "has a new certificate", later).await;
+    expiry(cluster, name).await
 }
 
 /// One value of a gateway's metrics.

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use lineside_tests::{Floor, Load, PATIENCE, Plan, Release};
+use lineside_tests::{Load, PATIENCE, Plan, Release, TestCluster};
 
 use super::draining::{TwoGateways, takes_its_part};
 
@@ -14,34 +14,34 @@ const GATEWAYS: [&str; 2] = ["gateway", "gate"];
 
 /// A cluster under load whose members are replaced one after another.
 struct Upgrade {
-    floor: Floor,
+    cluster: TestCluster,
     http: TwoGateways,
     quic: Load,
 }
 
 impl Upgrade {
     async fn begin(release: &Path) -> Self {
-        let mut floor = Floor::empty(&["add"]).await;
+        let mut cluster = TestCluster::empty(&["add"]).await;
         let members = NODES.map(Plan::node).into_iter().chain(GATEWAYS.map(Plan::gateway));
-        floor.start_all(members.map(|plan| plan.run_by(Some(release)))).await;
-        let client = floor.client(&GATEWAYS).await;
-        let quic = Load::of_adds(floor.member("gateway").http_address(), 0, &client, 3);
-        let http = TwoGateways::open(GATEWAYS.map(|name| floor.member(name).http_address()), 4);
-        Self { floor, http, quic }
+        cluster.start_all(members.map(|plan| plan.run_by(Some(release)))).await;
+        let client = cluster.client(&GATEWAYS).await;
+        let quic = Load::of_adds(cluster.member("gateway").http_address(), 0, &client, 3);
+        let http = TwoGateways::open(GATEWAYS.map(|name| cluster.member(name).http_address()), 4);
+        Self { cluster, http, quic }
     }
 
     /// Ends these members in order, each after the one before it is back, and starts them from another executable, or from
     /// the one that is tested.
     async fn replace(&mut self, names: &[&str], binary: Option<&Path>) {
-        let Self { floor, http, quic } = self;
+        let Self { cluster, http, quic } = self;
         for name in names {
-            let node = NODES.contains(name).then(|| floor.member(name).node());
-            floor.member(name).terminate();
-            let status = floor.member_mut(name).ended(PATIENCE).await;
-            assert_eq!(status.code(), Some(0), "{name}: {}", floor.member(name).log());
+            let node = NODES.contains(name).then(|| cluster.member(name).node());
+            cluster.member(name).terminate();
+            let status = cluster.member_mut(name).ended(PATIENCE).await;
+            assert_eq!(status.code(), Some(0), "{name}: {}", cluster.member(name).log());
             http.answers(20).await;
-            floor.restart_as(name, |plan| plan.run_by(binary)).await;
-            floor.formed().await;
+            cluster.restart_as(name, |plan| plan.run_by(binary)).await;
+            cluster.formed().await;
             takes_its_part(quic, node).await;
             http.answers(20).await;
         }

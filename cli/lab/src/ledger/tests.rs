@@ -3,12 +3,12 @@
 use super::*;
 
 /// A ledger and its clock.
-struct Desk {
+struct Fixture {
     ledger: Ledger,
     now: Instant,
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> Self {
         Self { ledger: Ledger::new(), now: Instant::now() }
     }
@@ -50,15 +50,15 @@ fn lost() -> Ended {
 
 #[test]
 fn every_call_is_counted_once_by_how_it_ended() {
-    let mut desk = Desk::new();
-    desk.answers(3, 5);
-    desk.call("pure", 1, refused("BUSY", true));
-    desk.call("stateful", 40, answered("weld"));
-    desk.call("stateful", 1, refused("SEQUENCE_LOST", false));
-    desk.call("stateful", 1, Ended::Twice { what: "7 instead of 6".into() });
-    desk.call("pure", 1, Ended::Wrong { what: "5 instead of 4".into() });
-    desk.call("pure", 1, lost());
-    let sums = desk.sums();
+    let mut fixture = Fixture::new();
+    fixture.answers(3, 5);
+    fixture.call("pure", 1, refused("BUSY", true));
+    fixture.call("stateful", 40, answered("weld"));
+    fixture.call("stateful", 1, refused("SEQUENCE_LOST", false));
+    fixture.call("stateful", 1, Ended::Twice { what: "7 instead of 6".into() });
+    fixture.call("pure", 1, Ended::Wrong { what: "5 instead of 4".into() });
+    fixture.call("pure", 1, lost());
+    let sums = fixture.sums();
     assert_eq!((sums.requests, sums.answers, sums.refusals(), sums.refused_for_good), (9, 4, 2, 1));
     assert_eq!((sums.lost, sums.duplicates, sums.wrong), (1, 1, 1));
     assert_eq!((sums.by_node["press"], sums.by_node["weld"]), (3, 1));
@@ -68,99 +68,99 @@ fn every_call_is_counted_once_by_how_it_ended() {
     );
     assert_eq!(sums.breach().unwrap(), "of 9 calls 1 lost, 1 run more than once, 1 answered wrongly");
     assert_eq!(
-        desk.ledger.complaints(),
+        fixture.ledger.complaints(),
         ["lost: the connection broke", "twice: 7 instead of 6", "wrong: 5 instead of 4"]
     );
 }
 
 #[test]
 fn typed_errors_are_no_breach() {
-    let mut desk = Desk::new();
-    desk.answers(2, 1);
-    desk.call("pure", 1, refused("BUSY", true));
-    assert_eq!(desk.sums().breach(), None);
+    let mut fixture = Fixture::new();
+    fixture.answers(2, 1);
+    fixture.call("pure", 1, refused("BUSY", true));
+    assert_eq!(fixture.sums().breach(), None);
 }
 
 #[test]
 fn a_call_that_has_not_ended_is_lost_until_it_ends() {
-    let desk = Desk::new();
-    let ticket = desk.ledger.begin("pure", desk.now);
-    assert_eq!((desk.ledger.open(), desk.sums().lost), (1, 1));
-    ticket.end(answered("press"), desk.now);
-    assert_eq!((desk.ledger.open(), desk.sums().lost, desk.sums().breach()), (0, 0, None));
+    let fixture = Fixture::new();
+    let ticket = fixture.ledger.begin("pure", fixture.now);
+    assert_eq!((fixture.ledger.open(), fixture.sums().lost), (1, 1));
+    ticket.end(answered("press"), fixture.now);
+    assert_eq!((fixture.ledger.open(), fixture.sums().lost, fixture.sums().breach()), (0, 0, None));
 }
 
 #[test]
 fn a_ticket_that_goes_without_an_end_is_a_lost_call() {
-    let desk = Desk::new();
-    drop(desk.ledger.begin("pure", desk.now));
-    assert_eq!((desk.ledger.open(), desk.sums().lost, desk.sums().kinds["pure"].lost), (0, 1, 1));
+    let fixture = Fixture::new();
+    drop(fixture.ledger.begin("pure", fixture.now));
+    assert_eq!((fixture.ledger.open(), fixture.sums().lost, fixture.sums().kinds["pure"].lost), (0, 1, 1));
 }
 
 #[test]
 fn a_fault_lasts_until_the_first_of_ten_right_answers_in_a_row() {
-    let mut desk = Desk::new();
-    desk.fault("kill weld");
-    desk.answers(9, 10);
-    desk.call("pure", 100, lost());
-    desk.pass(50);
-    desk.answers(9, 10);
-    assert_eq!(desk.sums().unrecovered, 1, "nine are not ten");
-    desk.answers(1, 10);
-    let sums = desk.sums();
+    let mut fixture = Fixture::new();
+    fixture.fault("kill weld");
+    fixture.answers(9, 10);
+    fixture.call("pure", 100, lost());
+    fixture.pass(50);
+    fixture.answers(9, 10);
+    assert_eq!(fixture.sums().unrecovered, 1, "nine are not ten");
+    fixture.answers(1, 10);
+    let sums = fixture.sums();
     assert_eq!((sums.unrecovered, sums.faults), (0, 1));
     assert_eq!(sums.worst_recovery, Duration::from_millis(90 + 100 + 50 + 10));
-    desk.pass(5000);
-    desk.answers(1, 10);
-    assert_eq!(desk.sums().worst_recovery, Duration::from_millis(250), "what passed is over");
+    fixture.pass(5000);
+    fixture.answers(1, 10);
+    assert_eq!(fixture.sums().worst_recovery, Duration::from_millis(250), "what passed is over");
 }
 
 #[test]
 fn answers_to_calls_from_before_the_fault_prove_nothing() {
-    let mut desk = Desk::new();
-    let before: Vec<_> = (0..10).map(|_| desk.ledger.begin("pure", desk.now)).collect();
-    desk.pass(1);
-    desk.fault("pause weld");
+    let mut fixture = Fixture::new();
+    let before: Vec<_> = (0..10).map(|_| fixture.ledger.begin("pure", fixture.now)).collect();
+    fixture.pass(1);
+    fixture.fault("pause weld");
     for ticket in before {
-        ticket.end(answered("press"), desk.now);
+        ticket.end(answered("press"), fixture.now);
     }
-    assert_eq!(desk.sums().unrecovered, 1);
-    desk.answers(10, 20);
-    assert_eq!((desk.sums().unrecovered, desk.sums().worst_recovery), (0, Duration::from_millis(20)));
+    assert_eq!(fixture.sums().unrecovered, 1);
+    fixture.answers(10, 20);
+    assert_eq!((fixture.sums().unrecovered, fixture.sums().worst_recovery), (0, Duration::from_millis(20)));
 }
 
 #[test]
 fn a_fault_that_does_not_pass_lasts_until_now_and_the_worst_one_is_named() {
-    let mut desk = Desk::new();
-    desk.fault("kill weld");
-    desk.answers(10, 1);
-    desk.fault("cut press");
-    desk.pass(700);
-    let sums = desk.sums();
+    let mut fixture = Fixture::new();
+    fixture.fault("kill weld");
+    fixture.answers(10, 1);
+    fixture.fault("cut press");
+    fixture.pass(700);
+    let sums = fixture.sums();
     assert_eq!((sums.worst_recovery, sums.worst_fault.as_str()), (Duration::from_millis(700), "cut press"));
     assert_eq!(sums.unrecovered, 1);
 }
 
 #[test]
 fn faults_at_one_time_pass_each_by_itself() {
-    let mut desk = Desk::new();
-    desk.fault("one");
-    desk.answers(6, 10);
-    desk.fault("two");
-    desk.answers(4, 10);
-    assert_eq!(desk.sums().unrecovered, 1);
-    desk.answers(6, 10);
-    assert_eq!((desk.sums().unrecovered, desk.sums().faults), (0, 2));
+    let mut fixture = Fixture::new();
+    fixture.fault("one");
+    fixture.answers(6, 10);
+    fixture.fault("two");
+    fixture.answers(4, 10);
+    assert_eq!(fixture.sums().unrecovered, 1);
+    fixture.answers(6, 10);
+    assert_eq!((fixture.sums().unrecovered, fixture.sums().faults), (0, 2));
 }
 
 #[test]
 fn a_ledger_reads_as_a_small_table() {
-    let mut desk = Desk::new();
-    desk.answers(12, 5);
-    desk.fault("kill weld");
-    desk.call("stateful", 1230, refused("SEQUENCE_LOST", false));
-    desk.answers(10, 10);
-    let table = desk.sums().to_string();
+    let mut fixture = Fixture::new();
+    fixture.answers(12, 5);
+    fixture.fault("kill weld");
+    fixture.call("stateful", 1230, refused("SEQUENCE_LOST", false));
+    fixture.answers(10, 10);
+    let table = fixture.sums().to_string();
     let expected = "\
 calls     requests   answers    errors      lost     twice     wrong   slowest
 pure            22        22         0         0         0         0    0.01 s

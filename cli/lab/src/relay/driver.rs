@@ -1,4 +1,4 @@
-//! The relay's sockets and timers. What happens to a packet is decided by [`Sky`].
+//! The relay's sockets and timers. What happens to a packet is decided by [`FaultSource`].
 
 use std::{
     cmp::Reverse,
@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     Shared,
-    weather::{Fate, Sky, Weather},
+    link_faults::{Fate, FaultSource, LinkFaults},
 };
 
 /// Longest UDP packet.
@@ -104,8 +104,8 @@ struct Driver {
     returned: mpsc::Sender<Returned>,
     flights: BinaryHeap<Reverse<Flight>>,
     flown: u64,
-    towards: Sky,
-    back: Sky,
+    towards: FaultSource,
+    back: FaultSource,
 }
 
 /// Carries packets until it is dropped.
@@ -120,8 +120,8 @@ pub(super) async fn run(outside: UdpSocket, shared: Arc<Shared>, seed: u64) {
         flights: BinaryHeap::new(),
         flown: 0,
         // Two skies: what one direction draws does not depend on how many packets go the other way.
-        towards: Sky::new(seed),
-        back: Sky::new(!seed),
+        towards: FaultSource::new(seed),
+        back: FaultSource::new(!seed),
     };
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     let mut sweep = interval(SWEEP_EVERY);
@@ -198,7 +198,7 @@ impl Driver {
     fn draw(&mut self, way: Way, sender: SocketAddr, bytes: usize) -> Fate {
         let mut orders = self.shared.lock();
         let (towards, back) =
-            orders.of_senders.get(&sender).copied().unwrap_or((Weather::FAIR, Weather::FAIR));
+            orders.of_senders.get(&sender).copied().unwrap_or((LinkFaults::FAIR, LinkFaults::FAIR));
         let fate = match way {
             Way::Towards => self.towards.draw(&towards.and(orders.towards), bytes),
             Way::Back => self.back.draw(&orders.back.and(back), bytes),

@@ -94,15 +94,15 @@ async fn packets_pass_both_ways_and_each_sender_has_its_own_way() {
 async fn a_link_that_is_open_one_way_brings_the_question_and_not_the_answer() {
     let (relay, _echo) = relayed().await;
     let caller = Caller::of(&relay).await;
-    relay.weather(Weather::FAIR, Weather::CUT);
+    relay.link_faults(LinkFaults::FAIR, LinkFaults::CUT);
     caller.say(b"lost on its way back").await;
     counted(&relay, |counts| (counts.passed, counts.lost) == (1, 1)).await;
 
-    relay.weather(Weather::CUT, Weather::FAIR);
+    relay.link_faults(LinkFaults::CUT, LinkFaults::FAIR);
     caller.say(b"lost on its way there").await;
     counted(&relay, |counts| (counts.passed, counts.lost) == (1, 2)).await;
 
-    relay.weather(Weather::FAIR, Weather::FAIR);
+    relay.link_faults(LinkFaults::FAIR, LinkFaults::FAIR);
     caller.say(b"here").await;
     assert_eq!(caller.hear().await.0, b"here");
 }
@@ -113,13 +113,13 @@ async fn one_sender_is_cut_off_and_another_is_not() {
     let near = Caller::of(&relay).await;
     let far = Caller::of(&relay).await;
     let of_far = far.0.local_addr().unwrap();
-    relay.weather_of(of_far, Weather::CUT, Weather::CUT);
+    relay.weather_of(of_far, LinkFaults::CUT, LinkFaults::CUT);
     far.say(b"from afar").await;
     counted(&relay, |counts| counts.lost == 1).await;
     near.say(b"from near").await;
     assert_eq!(near.hear().await.0, b"from near");
 
-    relay.weather_of(of_far, Weather::FAIR, Weather::FAIR);
+    relay.weather_of(of_far, LinkFaults::FAIR, LinkFaults::FAIR);
     far.say(b"again").await;
     assert_eq!(far.hear().await.0, b"again");
 }
@@ -129,7 +129,7 @@ async fn packets_come_twice_late_and_in_another_order() {
     let (relay, _echo) = relayed().await;
     let caller = Caller::of(&relay).await;
     let jitter = Duration::from_millis(40);
-    relay.weather(Weather { duplicates: 1.0, jitter, ..Weather::FAIR }, Weather::FAIR);
+    relay.link_faults(LinkFaults { duplicates: 1.0, jitter, ..LinkFaults::FAIR }, LinkFaults::FAIR);
     for number in 0..50_u8 {
         caller.say(&[number]).await;
     }
@@ -147,7 +147,7 @@ async fn packets_come_twice_late_and_in_another_order() {
 async fn damage_and_length_are_dealt_with_as_asked() {
     let (relay, _echo) = relayed().await;
     let caller = Caller::of(&relay).await;
-    relay.weather(Weather { damage: 1.0, bytes_max: 100, ..Weather::FAIR }, Weather::FAIR);
+    relay.link_faults(LinkFaults { damage: 1.0, bytes_max: 100, ..LinkFaults::FAIR }, LinkFaults::FAIR);
     caller.say(&[0; 101]).await;
     caller.say(&[0; 100]).await;
     let (packet, _) = caller.hear().await;

@@ -21,7 +21,7 @@ use crate::{
     cluster::{members_at, serving_of},
     error::OrFail as _,
     question::ModelReply,
-    relay::{Relay, Weather},
+    relay::{LinkFaults, Relay},
 };
 
 /// How long members that should be whole may take to be so: a node that comes back loads its models on a machine whose
@@ -119,8 +119,8 @@ impl Breaker<'_> {
             Kind::Restart => self.signal(member, Signal::TERM),
             Kind::Cordon => self.order(member, method::MEMBER_CORDON).await?,
             Kind::Lossy | Kind::Slow | Kind::Deaf | Kind::Mute | Kind::Cut => {
-                let (towards, back) = weather(fault);
-                self.relays[member].weather(towards, back);
+                let (towards, back) = link_faults(fault);
+                self.relays[member].link_faults(towards, back);
             }
             Kind::Burst => self.load.burst(true),
             Kind::HangUps => self.load.hang_up(true),
@@ -144,7 +144,7 @@ impl Breaker<'_> {
             }
             Kind::Cordon => self.order(member, method::MEMBER_UNDRAIN).await?,
             Kind::Lossy | Kind::Slow | Kind::Deaf | Kind::Mute | Kind::Cut => {
-                self.relays[member].weather(Weather::FAIR, Weather::FAIR);
+                self.relays[member].link_faults(LinkFaults::FAIR, LinkFaults::FAIR);
             }
             Kind::Burst => self.load.burst(false),
             Kind::HangUps => self.load.hang_up(false),
@@ -270,29 +270,29 @@ impl Breaker<'_> {
 }
 
 /// What a fault of the network does to packets towards the member, and back from it.
-fn weather(fault: &Fault) -> (Weather, Weather) {
-    let both = |weather| (weather, weather);
+fn link_faults(fault: &Fault) -> (LinkFaults, LinkFaults) {
+    let both = |link_faults| (link_faults, link_faults);
     match fault.kind {
-        Kind::Lossy => both(Weather {
+        Kind::Lossy => both(LinkFaults {
             loss: f64::from(fault.strength) / 100.0,
             duplicates: 0.05,
             jitter: Duration::from_millis(5),
-            ..Weather::FAIR
+            ..LinkFaults::FAIR
         }),
-        Kind::Slow => both(Weather {
+        Kind::Slow => both(LinkFaults {
             delay: Duration::from_millis(fault.strength.into()),
             jitter: Duration::from_millis((fault.strength / 4).into()),
-            ..Weather::FAIR
+            ..LinkFaults::FAIR
         }),
-        Kind::Deaf => (Weather::CUT, Weather::FAIR),
-        Kind::Mute => (Weather::FAIR, Weather::CUT),
-        Kind::Cut => both(Weather::CUT),
+        Kind::Deaf => (LinkFaults::CUT, LinkFaults::FAIR),
+        Kind::Mute => (LinkFaults::FAIR, LinkFaults::CUT),
+        Kind::Cut => both(LinkFaults::CUT),
         Kind::Kill
         | Kind::Pause
         | Kind::Restart
         | Kind::Cordon
         | Kind::Burst
         | Kind::HangUps
-        | Kind::DeadlyInput => both(Weather::FAIR),
+        | Kind::DeadlyInput => both(LinkFaults::FAIR),
     }
 }

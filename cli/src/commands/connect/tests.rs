@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use lineside_certs::{Authority, Subject};
-use lineside_wire::{NodeId, Role};
+use lineside_wire::{NodeId, Role, wall_clock};
 
 use super::*;
 
@@ -79,7 +79,7 @@ fn a_command_goes_by_the_time_that_the_member_here_knew() {
     let home = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.member.data_dir = Some(home.path().to_owned());
-    let (identity, _) = Identity::ensure(home.path(), "press", Role::Node, true, SystemTime::now()).unwrap();
+    let (identity, _) = Identity::ensure(home.path(), "press", Role::Node, true, wall_clock()).unwrap();
     let place = Place::named(None, None, None, &config);
     assert!(load_identity(&place, &config).is_ok());
     let state = state_directory(&config);
@@ -110,8 +110,8 @@ fn a_member_is_meant_by_its_name_or_by_the_beginning_of_its_id() {
 #[test]
 fn who_may_not_change_models_hears_how_to_get_to_be_one_who_may() {
     let home = tempfile::tempdir().unwrap();
-    let authority = Authority::create(&home.path().join("ca"), "floor", SystemTime::now()).unwrap();
-    let issued = authority.issue(&Subject::new(Role::Client, "camera"), SystemTime::now()).unwrap();
+    let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
+    let issued = authority.issue(&Subject::new(Role::Client, "camera"), wall_clock()).unwrap();
     Identity::store(&home.path().join("identity"), &issued).unwrap();
     let identity = Identity::load(&home.path().join("identity")).unwrap();
     let refused = check_role(&identity, lineside_wire::method::MODELS_LOAD).unwrap_err();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_client::{AskError, Client};
-use lineside_lab::Stop;
+use lineside_member::Stop;
 use lineside_wire::{Empty, MemberRow, MemberState, method};
 use tokio::time::{Instant, sleep};
 

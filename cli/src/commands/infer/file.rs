@@ -4,44 +4,31 @@ use std::path::Path;
 
 use lineside_client::InferRequest;
 use lineside_disk::text;
-use lineside_wire::{ModelInfo, ModelState, Task, TaskInfo};
+use lineside_wire::{InputMedia, ModelInfo, ModelState, Task, TaskSpec};
 use serde::Deserialize;
 
 use super::{inputs, takes};
 use crate::exit::{Exit, Failure};
 
-/// What a model takes a file as.
+/// The task as whose input a model takes a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileKind {
-    Image,
-    /// Texts to classify.
-    Text,
-    Rerank,
-    Table,
-    /// Texts to embed.
-    Embed,
-}
+pub(super) struct FileKind(pub(super) &'static TaskSpec);
 
 impl FileKind {
     /// # Errors
     /// The model has no task.
     pub(super) fn of(model: &ModelInfo, file: &Path) -> Result<Self, Failure> {
-        let mut tasks = model.engine.iter().flat_map(|engine| &engine.tasks);
-        let listed = tasks.find_map(|task| match task.section.as_str() {
-            TaskInfo::CLASSIFY => Some(Self::Text),
-            TaskInfo::RERANK => Some(Self::Rerank),
-            TaskInfo::TABLE => Some(Self::Table),
-            _ => None,
-        });
         // A model that is not loaded may not list its tasks.
         let is_unknown = model.state != ModelState::Ready && model.tasks.is_empty();
-        let predicts = model.tasks.contains(&Task::Predict) || is_unknown;
-        let embeds = model.tasks.contains(&Task::Embed) && (!predicts || content_type(file).is_some());
-        listed.or(embeds.then_some(Self::Embed)).or(predicts.then_some(Self::Image)).ok_or_else(|| {
-            let rejection = model.engine.as_ref().map(|engine| engine.task_rejection.as_str());
-            let why = rejection.filter(|why| !why.is_empty()).unwrap_or(
-                "its model.toml has no [predict], [classify], [rerank], [table] or [embed] section",
-            );
+        let predicts = TaskSpec::of(model, Task::Predict).or(is_unknown.then_some(TaskSpec::PREDICT));
+        // A model of both images and texts embeds what is named like a text.
+        let is_text = |spec: &&TaskSpec| spec.takes_image() && content_type(file).is_some();
+        let embeds = TaskSpec::of(model, Task::Embed).filter(|_| predicts.as_ref().is_none_or(is_text));
+        embeds.or(predicts).map(Self).ok_or_else(|| {
+            let rejection = model.engine.as_ref().map(|engine| engine.task_rejection.clone());
+            let why = rejection.filter(|why| !why.is_empty());
+            let why = why
+                .unwrap_or_else(|| format!("its model.toml has no {} section", TaskSpec::sections(|_| true)));
             let remedy =
                 format!("give it a task in its model.toml, or send tensors with --input: {}", takes(model));
             Failure::new(Exit::Usage, format!("{} does not accept files", model.name), why, remedy)
@@ -49,12 +36,12 @@ impl FileKind {
     }
 
     /// The remedy when a file is rejected.
-    pub(super) const fn formats(self) -> &'static str {
-        match self {
-            Self::Image => "send a complete JPEG, PNG, BMP or TIFF file",
-            Self::Text | Self::Embed => r#"send a .txt file, or a .json file such as {"texts": ["…"]}"#,
-            Self::Rerank => r#"send a .json file such as {"query": "…", "documents": ["…"]}"#,
-            Self::Table => "send a .csv file, or a .json file with records",
+    pub(super) fn formats(self) -> String {
+        match self.0.media {
+            InputMedia::Image => "send a complete JPEG, PNG, BMP or TIFF file".to_owned(),
+            InputMedia::Text => r#"send a .txt file, or a .json file such as {"texts": ["…"]}"#.to_owned(),
+            InputMedia::Json => format!("send a .json file such as {}", self.0.example),
+            InputMedia::Table => "send a .csv file, or a .json file with records".to_owned(),
         }
     }
 
@@ -62,17 +49,19 @@ impl FileKind {
     pub(super) fn attach(self, request: InferRequest, file: &Path) -> Result<InferRequest, Failure> {
         let unreadable = |why: String| Failure::new(Exit::Usage, "cannot read the file", why, self.formats());
         let bytes = inputs::read(file).map_err(unreadable)?;
-        Ok(match (self, content_type(file)) {
-            (Self::Image, _) => request.task(Task::Predict).input_strings(Task::IMAGE, &[1], &[bytes]),
-            (Self::Embed, media) => {
+        Ok(match (self.0.task, content_type(file)) {
+            _ if self.0.takes_image() => {
+                request.task(Task::Predict).input_strings(Task::IMAGE, &[1], &[bytes])
+            }
+            (Task::Embed, media) => {
                 let texts = texts(bytes, media == Some(JSON))
                     .map_err(|why| unreadable(format!("{} {why}", file.display())))?;
                 request.task(Task::Embed).input_strings(Task::TEXT, &[texts.len() as u64], &texts)
             }
-            (Self::Text | Self::Rerank | Self::Table, media) => {
+            (Task::Predict, media) => {
                 let request = request.task(Task::Predict).input_strings(Task::DOCUMENT, &[1], &[bytes]);
                 // Spreadsheets save tables as .txt too.
-                match media.filter(|media| self != Self::Table || *media != PLAIN) {
+                match media.filter(|media| self.0.media != InputMedia::Table || *media != PLAIN) {
                     Some(media) => request.parameter(Task::CONTENT_TYPE, media),
                     None => request,
                 }

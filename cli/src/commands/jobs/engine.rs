@@ -23,7 +23,7 @@ use crate::{
         drain::Operator,
         passphrase::PassphraseArgs,
     },
-    config::{EngineSecret, JobsConfig},
+    config::{JobsConfig, ReplicationSecret},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -191,11 +191,11 @@ async fn tell(
     client: &Client,
     rows: &[MemberRow],
     members: &[String],
-    (secret, before): (Option<EngineSecret>, &Engine),
+    (secret, before): (Option<ReplicationSecret>, &Engine),
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     let is_managed = !before.servers.is_empty();
-    let is_in_force = |secret: &EngineSecret| {
+    let is_in_force = |secret: &ReplicationSecret| {
         before.fingerprint.as_ref().is_none_or(|fingerprint| *fingerprint == secret.fingerprint())
     };
     // What this machine still knows from before a removal would bring back the copies of then.
@@ -218,7 +218,7 @@ async fn tell(
             told => told.map(drop),
         };
     }
-    let secret = secret.unwrap_or_else(EngineSecret::random);
+    let secret = secret.unwrap_or_else(ReplicationSecret::random);
     push(client, rows, None, &settings(members, Some(secret.as_str())), false, progress).await.map(drop)
 }
 

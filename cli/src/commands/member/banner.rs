@@ -9,7 +9,7 @@ use std::{
 
 use lineside_certs::{AUTHORITY_DIRECTORY, TOKEN_LIFETIME};
 use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
-use lineside_node::{Node, RefusedEntry};
+use lineside_node::{Node, RejectedEntry};
 use lineside_wire::{ModelInfo, ModelState, Role};
 use tokio::time::{Instant, sleep};
 
@@ -141,7 +141,7 @@ fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, login: Option<&str>
 /// How many models serve, which do not and why, and where one is put.
 fn models(
     models: &[ModelInfo],
-    refused: &[RefusedEntry],
+    refused: &[RejectedEntry],
     is_ready: bool,
     is_fetching: bool,
     directory: &str,
@@ -162,7 +162,7 @@ fn models(
         .map(|model| (format!("{} {}", model.name, model.version), model.reason.clone().unwrap_or_default()));
     // Nothing that somebody put there is passed over in silence.
     let others =
-        refused.iter().map(|RefusedEntry { path, reason }| (path.display().to_string(), reason.clone()));
+        refused.iter().map(|RejectedEntry { path, reason }| (path.display().to_string(), reason.clone()));
     let missing: Vec<_> = missing.chain(others).collect();
     for (what, why) in missing.iter().take(NAMED_MAX) {
         let line = format!("            {what} is not served: {why}").replace(|c: char| c.is_control(), "?");
@@ -222,7 +222,7 @@ mod tests {
             info("weld", ModelState::Unavailable, Some("not an\u{1b} ONNX model")),
         ];
         let refused =
-            RefusedEntry { path: "a model.onnx".into(), reason: "it cannot name a model".to_owned() };
+            RejectedEntry { path: "a model.onnx".into(), reason: "it cannot name a model".to_owned() };
         let text = models(&found, &[refused], true, false, "/m");
         assert!(text.starts_with("  models    1 ready; copy more to /m/NAME/1/model.onnx\n"), "{text}");
         assert!(text.contains("weld 2 is not served: not an? ONNX model\n"), "{text}");

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use lineside_records::{Filter, Verdict};
+use lineside_wire::wall_clock;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
@@ -44,7 +45,7 @@ pub(crate) struct FilterArgs {
 
 impl FilterArgs {
     pub(crate) fn filter(self, model: Option<String>) -> Result<Filter, Failure> {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let [since_ms, until_ms] = [self.since, self.until].map(|time| time.map(|time| time.ms(now)));
         if since_ms.zip(until_ms).is_some_and(|(since, until)| until <= since) {
             let remedy = "swap them, as in --since 8h --until 1h";

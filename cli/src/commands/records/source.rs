@@ -10,6 +10,7 @@ use lineside_mesh::Destination;
 use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
 use lineside_wire::{
     Fault, FaultCode, MemberRow, ModelInfo, ModelParams, ModelState, RolloutState, TaskInfo, method,
+    wall_clock,
 };
 
 use crate::{
@@ -94,7 +95,7 @@ impl<'a> Source<'a> {
     ) -> Result<Record, Failure> {
         let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| env::var(name).ok());
         let by = user.map_or_else(|| "command line".to_owned(), |user| format!("{user} (command line)"));
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });
         self.records

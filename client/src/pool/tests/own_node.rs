@@ -51,7 +51,7 @@ impl OwnNode for Here {
     }
 }
 
-impl Floor {
+impl Fixture {
     /// The same, and the press is in this process.
     fn with_press_here<const N: usize>(nodes: [(&str, Manner); N]) -> (Self, Arc<Here>) {
         let Self { pool, network } = Self::with(nodes);
@@ -75,26 +75,26 @@ impl Here {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_stays_in_the_process_while_that_has_an_idle_session() {
-    let (floor, here) = Floor::with_press_here([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
+    let (fixture, here) = Fixture::with_press_here([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
     for _ in 0..10 {
-        let reply = floor.send().await.unwrap();
+        let reply = fixture.send().await.unwrap();
         assert_eq!((reply.report.node, reply.report.attempts), (id("press"), 1));
     }
-    assert_eq!((here.asked(), floor.asked().len()), (10, 0));
-    let statistics = floor.pool.balancer().statistics(Instant::now().into_std());
-    assert_eq!((statistics[&id("press")].calls, floor.in_flight()), (10, 0));
+    assert_eq!((here.asked(), fixture.asked().len()), (10, 0));
+    let statistics = fixture.pool.balancer().statistics(Instant::now().into_std());
+    assert_eq!((statistics[&id("press")].calls, fixture.in_flight()), (10, 0));
     here.is_idle.store(false, Relaxed);
-    let replies = futures_util::future::join_all((0..9).map(|_| floor.send())).await;
+    let replies = futures_util::future::join_all((0..9).map(|_| fixture.send())).await;
     let here_too = replies.iter().filter(|reply| reply.as_ref().unwrap().report.node == id("press")).count();
-    assert_eq!((here_too, here.asked(), floor.asked().len()), (3, 13, 6), "its share, as any other node");
+    assert_eq!((here_too, here.asked(), fixture.asked().len()), (3, 13, 6), "its share, as any other node");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_not_taken_here_goes_over_the_network() {
-    let (floor, here) = Floor::with_press_here([("press", QUICK)]);
+    let (fixture, here) = Fixture::with_press_here([("press", QUICK)]);
     here.takes_calls.store(false, Relaxed);
-    assert_eq!(floor.send().await.unwrap().report.node, id("press"));
-    assert_eq!((here.asked(), floor.asked()), (0, vec![id("press")]));
+    assert_eq!(fixture.send().await.unwrap().report.node, id("press"));
+    assert_eq!((here.asked(), fixture.asked()), (0, vec![id("press")]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,41 +109,41 @@ async fn what_fails_here_is_tried_elsewhere_as_from_any_node() {
         (STALLED, Duration::from_secs(1)),
     ];
     for (press, within) in ways {
-        let (floor, here) = Floor::with_press_here([("press", QUICK), ("weld", QUICK)]);
+        let (fixture, here) = Fixture::with_press_here([("press", QUICK), ("weld", QUICK)]);
         here.is_idle.store(false, Relaxed);
         for _ in 0..10 {
-            floor.send().await.unwrap();
+            fixture.send().await.unwrap();
         }
         here.is_idle.store(true, Relaxed);
         here.network.set("press", press);
         let begun = Instant::now();
-        let reply = floor.send().await.unwrap();
+        let reply = fixture.send().await.unwrap();
         assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2), "{press:?}");
         let took = begun.elapsed();
         assert!(took <= within + Duration::from_millis(15), "{press:?}: {took:?}");
-        assert_eq!((floor.in_flight(), here.network.open.load(Relaxed)), (0, 0), "{press:?}");
+        assert_eq!((fixture.in_flight(), here.network.open.load(Relaxed)), (0, 0), "{press:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_node_is_better_than_a_slow_one_here() {
-    let (floor, here) = Floor::with_press_here([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
+    let (fixture, here) = Fixture::with_press_here([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
     let now = Instant::now().into_std();
     let of = |name: &str, call_us| {
         let load = LoadReport { running: 0, queued: 0, slots: 2, limit: 0, call_us };
         Candidate { load: Some(load), ..candidate(name) }
     };
-    floor.pool.balancer().update(vec![of("press", 50_000), of("weld", 5_000), of("saw", 5_000)], now);
-    assert_ne!(floor.send().await.unwrap().report.node, id("press"));
+    fixture.pool.balancer().update(vec![of("press", 50_000), of("weld", 5_000), of("saw", 5_000)], now);
+    assert_ne!(fixture.send().await.unwrap().report.node, id("press"));
     assert_eq!(here.asked(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_here_is_cancelled_with_its_caller_and_at_its_deadline() {
-    let (floor, here) = Floor::with_press_here([("press", Manner::Silent)]);
-    assert!(tokio::time::timeout(Duration::from_millis(50), floor.send()).await.is_err());
-    assert_eq!((floor.in_flight(), here.network.open.load(Relaxed)), (0, 0));
-    let error = floor.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let (fixture, here) = Fixture::with_press_here([("press", Manner::Silent)]);
+    assert!(tokio::time::timeout(Duration::from_millis(50), fixture.send()).await.is_err());
+    assert_eq!((fixture.in_flight(), here.network.open.load(Relaxed)), (0, 0));
+    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, executed: Executed::Maybe }), "{error:?}");
-    assert_eq!((floor.in_flight(), here.network.open.load(Relaxed)), (0, 0));
+    assert_eq!((fixture.in_flight(), here.network.open.load(Relaxed)), (0, 0));
 }

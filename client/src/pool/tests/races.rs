@@ -12,7 +12,7 @@ const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-impl Floor {
+impl Fixture {
     fn tries(&mut self) -> &mut Tries {
         &mut Arc::get_mut(&mut self.pool).unwrap().tries
     }
@@ -41,47 +41,47 @@ impl Floor {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_nodes_calls_are_answered_elsewhere_when_it_is_time_and_no_later() {
-    let floor = Floor::with([("press", STALLED), ("weld", QUICK), ("saw", QUICK)]);
+    let fixture = Fixture::with([("press", STALLED), ("weld", QUICK), ("saw", QUICK)]);
     let start = Instant::now();
-    let calls = join_all((0..6).map(|_| floor.send())).await;
+    let calls = join_all((0..6).map(|_| fixture.send())).await;
     assert!(calls.iter().all(Result::is_ok));
     // Two of them went to the press. The timer counts in whole milliseconds.
     let took = start.elapsed();
     assert!((STALL_AFTER + millis(5)..=STALL_AFTER + millis(9)).contains(&took), "{took:?}");
     let attempts: Vec<_> = calls.iter().map(|reply| reply.as_ref().unwrap().report.attempts).collect();
     assert_eq!(attempts.iter().filter(|attempts| **attempts == 2).count(), 2, "{attempts:?}");
-    assert_eq!((floor.pool.counts().stalls, floor.counted(Why::Stall)), (2, 2));
-    assert!(floor.cancelled_all());
+    assert_eq!((fixture.pool.counts().stalls, fixture.counted(Why::Stall)), (2, 2));
+    assert!(fixture.cancelled_all());
     // No other call goes there for a while.
     for _ in 0..20 {
-        assert_ne!(floor.send().await.unwrap().report.node, id("press"));
+        assert_ne!(fixture.send().await.unwrap().report.node, id("press"));
     }
-    assert_eq!(floor.counted(Why::Stall), 2);
+    assert_eq!(fixture.counted(Why::Stall), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_sends_and_hears_nothing_stalls() {
-    let floor = Floor::with([("press", Manner::Deaf), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", Manner::Deaf), ("weld", QUICK)]);
     let start = Instant::now();
-    assert_eq!(floor.send().await.unwrap().report.node, id("weld"));
+    assert_eq!(fixture.send().await.unwrap().report.node, id("weld"));
     assert!(start.elapsed() <= STALL_AFTER + millis(9), "{:?}", start.elapsed());
-    assert_eq!((floor.counted(Why::Stall), floor.pool.counts().stalls), (1, 1));
+    assert_eq!((fixture.counted(Why::Stall), fixture.pool.counts().stalls), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_model_on_a_live_node_is_left_to_its_work() {
-    let floor = Floor::with([("press", Manner::Works(Duration::from_secs(7))), ("weld", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture = Fixture::with([("press", Manner::Works(Duration::from_secs(7))), ("weld", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("press"), 1));
-    assert_eq!(floor.pool.counts().stalls, 0);
+    assert_eq!(fixture.pool.counts().stalls, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stops_in_the_middle_of_a_call_is_noticed_after_its_time_to_be_quiet() {
     let stops = Manner::Stops(Duration::from_secs(9), Duration::from_secs(3));
-    let floor = Floor::with([("press", stops), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", stops), ("weld", QUICK)]);
     let start = Instant::now();
-    assert_eq!(floor.send().await.unwrap().report.node, id("weld"));
+    assert_eq!(fixture.send().await.unwrap().report.node, id("weld"));
     let noticed = start.elapsed() - Duration::from_secs(3);
     assert!((millis(600)..=millis(1_000)).contains(&noticed), "{noticed:?}");
 }
@@ -90,250 +90,250 @@ async fn a_node_that_stops_in_the_middle_of_a_call_is_noticed_after_its_time_to_
 async fn a_stalled_node_that_answers_after_all_may_win() {
     // Its answer comes before that of the second try.
     let late = Manner::Stops(millis(300), millis(300));
-    let floor = Floor::with([("press", late), ("weld", Manner::Works(millis(500)))]);
-    *floor.network.started.lock().unwrap() = Some(Instant::now());
-    let floor_ref = &floor;
+    let fixture = Fixture::with([("press", late), ("weld", Manner::Works(millis(500)))]);
+    *fixture.network.started.lock().unwrap() = Some(Instant::now());
+    let floor_ref = &fixture;
     let reply = floor_ref.send().await.unwrap();
     assert_eq!(reply.report.node, id("press"));
-    assert!(floor.cancelled_all());
+    assert!(fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn when_both_nodes_stall_and_break_the_call_is_lost_once() {
     let breaks = Manner::Breaks(millis(900));
-    let floor = Floor::with([("press", STALLED), ("weld", breaks), ("saw", QUICK)]);
-    let press = floor.pool.infer(call(Duration::from_secs(2))).await;
+    let fixture = Fixture::with([("press", STALLED), ("weld", breaks), ("saw", QUICK)]);
+    let press = fixture.pool.infer(call(Duration::from_secs(2))).await;
     let error = press.unwrap_err();
     // The press never says anything, so the deadline ends it; both may have run, so no third was asked.
     assert!(matches!(error, CallError::Late { attempts: 2, executed: Executed::Maybe }), "{error:?}");
-    assert_eq!(floor.asked(), [id("press"), id("weld")]);
-    assert!(floor.cancelled_all());
+    assert_eq!(fixture.asked(), [id("press"), id("weld")]);
+    assert!(fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_try_that_was_not_run_is_made_up_for_by_a_third() {
-    let floor =
-        Floor::with([("press", STALLED), ("weld", Manner::Fails(FaultCode::Draining)), ("saw", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture =
+        Fixture::with([("press", STALLED), ("weld", Manner::Fails(FaultCode::Draining)), ("saw", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("saw"), 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_first_that_fails_leaves_the_call_to_the_second_that_runs() {
-    let floor = Floor::with([("press", STALLED), ("weld", Manner::Works(millis(700)))]);
-    let pool = Arc::clone(&floor.pool);
+    let fixture = Fixture::with([("press", STALLED), ("weld", Manner::Works(millis(700)))]);
+    let pool = Arc::clone(&fixture.pool);
     let mut calls = tokio::task::JoinSet::new();
     calls.spawn(async move { pool.infer(call(Duration::from_secs(10))).await });
     sleep(millis(400)).await;
-    assert_eq!(floor.network.open.load(Relaxed), 2);
+    assert_eq!(fixture.network.open.load(Relaxed), 2);
     let reply = calls.join_next().await.unwrap().unwrap().unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
-    assert!(floor.cancelled_all());
+    assert!(fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_of_a_session_waits_for_its_stalled_node() {
-    let floor = Floor::with([("press", STALLED), ("weld", QUICK)]);
-    let error = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
+    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
-    assert_eq!(floor.asked(), [id("press")]);
-    assert_eq!(floor.pool.counts().stalls, 1);
+    assert_eq!(fixture.asked(), [id("press")]);
+    assert_eq!(fixture.pool.counts().stalls, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_waits_for_a_connection_moves_on_and_costs_no_repeat() {
     let connects = Manner::Connects(Duration::from_secs(1), Duration::ZERO);
-    let floor = Floor::with([("press", connects), ("weld", QUICK)]);
-    floor.empty_the_budget();
+    let fixture = Fixture::with([("press", connects), ("weld", QUICK)]);
+    fixture.empty_the_budget();
     let start = Instant::now();
-    let reply = floor.send().await.unwrap();
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
     assert!(start.elapsed() <= STALL_AFTER + millis(9), "{:?}", start.elapsed());
-    assert_eq!((floor.counted(Why::Moved), floor.counted(Why::Stall)), (1, 0));
+    assert_eq!((fixture.counted(Why::Moved), fixture.counted(Why::Stall)), (1, 0));
     // Nobody else is there: to wait is better than to fail. A session waits for the node that has its state.
-    let floor = Floor::with([("press", connects)]);
-    assert_eq!(floor.send().await.unwrap().report.attempts, 1);
-    let floor = Floor::with([("press", connects), ("weld", QUICK)]);
-    let reply = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap();
+    let fixture = Fixture::with([("press", connects)]);
+    assert_eq!(fixture.send().await.unwrap().report.attempts, 1);
+    let fixture = Fixture::with([("press", connects), ("weld", QUICK)]);
+    let reply = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("press"), 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_budget_a_call_waits_for_the_node_it_has() {
-    let floor = Floor::with([("press", STALLED), ("weld", QUICK)]);
-    floor.empty_the_budget();
-    let error = floor.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
+    fixture.empty_the_budget();
+    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
-    assert_eq!(floor.pool.counts().refused, 1);
+    assert_eq!(fixture.pool.counts().refused, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_try_that_was_not_allowed_begins_as_soon_as_it_is() {
     for press in [STALLED, Manner::Silent] {
-        let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
-        floor.work(10).await;
-        floor.network.set("press", press);
-        floor.empty_the_budget();
-        let asked = floor.asked().len();
+        let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
+        fixture.work(10).await;
+        fixture.network.set("press", press);
+        fixture.empty_the_budget();
+        let asked = fixture.asked().len();
         let begun = Instant::now();
-        while !floor.asked()[asked..].contains(&id("press")) {
-            let reply = floor.pool.infer(call(Duration::from_secs(20))).await.unwrap();
+        while !fixture.asked()[asked..].contains(&id("press")) {
+            let reply = fixture.pool.infer(call(Duration::from_secs(20))).await.unwrap();
             assert_eq!(reply.report.node, id("weld"), "{press:?}");
         }
         assert!(begun.elapsed() <= Budget::kept() + Duration::from_secs(1), "{:?}", begun.elapsed());
-        assert_eq!(floor.pool.counts().refused, 1, "{press:?}");
+        assert_eq!(fixture.pool.counts().refused, 1, "{press:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_few_calls_that_met_a_fault_do_not_make_all_others_wait_as_long() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
-    floor.work(96).await;
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
+    fixture.work(96).await;
     // Nobody is there who could have answered them sooner.
     let now = || Instant::now().into_std();
-    floor.pool.balancer().update(vec![candidate("weld")], now());
-    floor.network.set("weld", Manner::Works(Duration::from_secs(3)));
-    floor.work(4).await;
-    floor.pool.balancer().update(vec![candidate("press"), candidate("weld")], now());
-    floor.network.set("weld", QUICK);
-    floor.network.set("press", Manner::Silent);
-    let (reply, took) = floor.send_to_press().await;
+    fixture.pool.balancer().update(vec![candidate("weld")], now());
+    fixture.network.set("weld", Manner::Works(Duration::from_secs(3)));
+    fixture.work(4).await;
+    fixture.pool.balancer().update(vec![candidate("press"), candidate("weld")], now());
+    fixture.network.set("weld", QUICK);
+    fixture.network.set("press", Manner::Silent);
+    let (reply, took) = fixture.send_to_press().await;
     assert!(reply.unwrap().report.node == id("weld") && took < millis(1_100), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_does_not_want_it_waits_for_quic() {
-    let mut floor = Floor::with([("press", STALLED), ("weld", QUICK)]);
-    floor.tries().stall_after = None;
-    assert!(floor.pool.infer(call(Duration::from_secs(1))).await.is_err());
-    assert_eq!(floor.asked(), [id("press")]);
+    let mut fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
+    fixture.tries().stall_after = None;
+    assert!(fixture.pool.infer(call(Duration::from_secs(1))).await.is_err());
+    assert_eq!(fixture.asked(), [id("press")]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_a_cluster_without_room_nothing_that_may_have_run_is_repeated() {
     let busy = Manner::Fails(FaultCode::Busy);
-    let mut floor = Floor::with([("a", busy), ("b", busy), ("c", Manner::Breaks(millis(1)))]);
-    floor.set_attempts_max(5);
+    let mut fixture = Fixture::with([("a", busy), ("b", busy), ("c", Manner::Breaks(millis(1)))]);
+    fixture.set_attempts_max(5);
     // Two of three say so; then the third breaks, with all of the budget there.
     let mut broke = 0;
     for _ in 0..6 {
-        broke += usize::from(matches!(floor.send().await, Err(CallError::Lost { .. })));
+        broke += usize::from(matches!(fixture.send().await, Err(CallError::Lost { .. })));
     }
     assert!(1 <= broke);
-    assert_eq!(floor.counted(Why::Repeat), 0);
-    assert!(1 <= floor.pool.counts().refused);
+    assert_eq!(fixture.counted(Why::Repeat), 0);
+    assert!(1 <= fixture.pool.counts().refused);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_a_dead_process_ran_is_repeated_also_without_room() {
     let busy = Manner::Fails(FaultCode::Busy);
     let nodes = [("a", busy), ("b", busy), ("c", busy), ("press", QUICK), ("weld", QUICK)];
-    let mut floor = Floor::with(nodes);
-    floor.set_attempts_max(5);
+    let mut fixture = Fixture::with(nodes);
+    fixture.set_attempts_max(5);
     for _ in 0..6 {
-        floor.send().await.unwrap();
+        fixture.send().await.unwrap();
     }
-    floor.network.set("press", Manner::Dies(millis(1)));
+    fixture.network.set("press", Manner::Dies(millis(1)));
     for _ in 0..6 {
-        floor.send().await.unwrap();
+        fixture.send().await.unwrap();
     }
-    assert_eq!((floor.counted(Why::Repeat), floor.pool.counts().refused), (1, 0));
+    assert_eq!((fixture.counted(Why::Repeat), fixture.pool.counts().refused), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_model_that_fails_on_one_node_alone_is_that_nodes_fault() {
-    let floor = Floor::with([("press", Manner::ModelFails(millis(2))), ("weld", QUICK)]);
-    let reply = floor.send().await.unwrap();
+    let fixture = Fixture::with([("press", Manner::ModelFails(millis(2))), ("weld", QUICK)]);
+    let reply = fixture.send().await.unwrap();
     assert_eq!((reply.report.node, reply.report.attempts), (id("weld"), 2));
-    assert_eq!((floor.failures("press"), floor.failures("weld")), (1, 0));
-    assert_eq!((floor.counted(Why::Opinion), floor.pool.counts().overruled), (1, 1));
-    assert!(floor.cancelled_all());
+    assert_eq!((fixture.failures("press"), fixture.failures("weld")), (1, 0));
+    assert_eq!((fixture.counted(Why::Opinion), fixture.pool.counts().overruled), (1, 1));
+    assert!(fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_model_that_fails_on_two_nodes_is_the_inputs_fault() {
     let fails = Manner::ModelFails(millis(2));
-    let floor = Floor::with([("press", fails), ("weld", fails), ("saw", QUICK)]);
-    let error = floor.send().await.unwrap_err();
+    let fixture = Fixture::with([("press", fails), ("weld", fails), ("saw", QUICK)]);
+    let error = fixture.send().await.unwrap_err();
     let CallError::Refused { node, fault, attempts: 2 } = error else { panic!("{error:?}") };
     assert_eq!((node, fault.code), (id("press"), FaultCode::InferenceFailed));
-    assert_eq!((floor.failures("press"), floor.failures("weld")), (0, 0));
-    assert_eq!(floor.pool.counts().overruled, 0);
+    assert_eq!((fixture.failures("press"), fixture.failures("weld")), (0, 0));
+    assert_eq!(fixture.pool.counts().overruled, 0);
     // One node alone cannot be compared with anybody, and a session is not run twice.
-    let floor = Floor::with([("press", fails)]);
-    assert_eq!(floor.send().await.unwrap_err().attempts(), 1);
-    let floor = Floor::with([("press", fails), ("weld", QUICK)]);
-    assert_eq!(floor.pool.infer(of_session(&["press", "weld"])).await.unwrap_err().attempts(), 1);
-    assert_eq!(floor.failures("press"), 0);
+    let fixture = Fixture::with([("press", fails)]);
+    assert_eq!(fixture.send().await.unwrap_err().attempts(), 1);
+    let fixture = Fixture::with([("press", fails), ("weld", QUICK)]);
+    assert_eq!(fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err().attempts(), 1);
+    assert_eq!(fixture.failures("press"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_opinion_that_never_comes_leaves_the_first() {
-    let floor = Floor::with([("press", Manner::ModelFails(millis(2))), ("weld", Manner::Silent)]);
-    let error = floor.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::ModelFails(millis(2))), ("weld", Manner::Silent)]);
+    let error = fixture.pool.infer(call(Duration::from_secs(1))).await.unwrap_err();
     assert_eq!(error.fault().code, FaultCode::InferenceFailed, "{error:?}");
-    assert_eq!(floor.failures("press"), 0);
+    assert_eq!(fixture.failures("press"), 0);
 }
 
 /// A floor whose model has answered so often that its usual time is known.
-async fn hedged(usual: Duration) -> Floor {
-    let mut floor = Floor::with([("press", Manner::Works(usual)), ("weld", Manner::Works(usual))]);
-    floor.tries().hedge = vec![add()];
+async fn hedged(usual: Duration) -> Fixture {
+    let mut fixture = Fixture::with([("press", Manner::Works(usual)), ("weld", Manner::Works(usual))]);
+    fixture.tries().hedge = vec![add()];
     for _ in 0..400 {
-        floor.send().await.unwrap();
+        fixture.send().await.unwrap();
     }
-    assert_eq!(floor.counted(Why::Hedge), 0);
-    floor
+    assert_eq!(fixture.counted(Why::Hedge), 0);
+    fixture
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_overtaken_by_its_hedge_is_cancelled() {
-    let floor = hedged(millis(10)).await;
+    let fixture = hedged(millis(10)).await;
     // One of the two is slow for once.
-    floor.network.set("press", Manner::Works(Duration::from_secs(2)));
+    fixture.network.set("press", Manner::Works(Duration::from_secs(2)));
     let start = Instant::now();
-    let both = join_all([floor.send(), floor.send()]).await;
+    let both = join_all([fixture.send(), fixture.send()]).await;
     assert!(both.iter().all(|reply| reply.as_ref().unwrap().report.node == id("weld")));
     assert!(start.elapsed() < millis(60), "{:?}", start.elapsed());
-    assert_eq!((floor.counted(Why::Hedge), floor.pool.counts().hedges_won), (1, 1));
-    assert!(floor.cancelled_all() && !floor.is_ejected("press"));
+    assert_eq!((fixture.counted(Why::Hedge), fixture.pool.counts().hedges_won), (1, 1));
+    assert!(fixture.cancelled_all() && !fixture.is_ejected("press"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_hedge_that_loses_is_cancelled() {
-    let floor = hedged(millis(10)).await;
-    floor.network.set("press", Manner::Works(millis(30)));
-    floor.network.set("weld", Manner::Works(millis(30)));
-    let reply = floor.send().await.unwrap();
+    let fixture = hedged(millis(10)).await;
+    fixture.network.set("press", Manner::Works(millis(30)));
+    fixture.network.set("weld", Manner::Works(millis(30)));
+    let reply = fixture.send().await.unwrap();
     // Both tries count: the answer took two.
     assert_eq!(reply.report.attempts, 2);
-    assert_eq!((floor.counted(Why::Hedge), floor.pool.counts().hedges_won), (1, 0));
-    assert!(floor.cancelled_all());
+    assert_eq!((fixture.counted(Why::Hedge), fixture.pool.counts().hedges_won), (1, 0));
+    assert!(fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn hedges_are_at_most_one_call_in_twenty_and_none_of_a_session() {
-    let floor = hedged(millis(10)).await;
-    floor.network.set("press", Manner::Works(millis(40)));
-    floor.network.set("weld", Manner::Works(millis(40)));
+    let fixture = hedged(millis(10)).await;
+    fixture.network.set("press", Manner::Works(millis(40)));
+    fixture.network.set("weld", Manner::Works(millis(40)));
     let session = of_session(&["press", "weld"]);
-    floor.pool.infer(session).await.unwrap();
-    assert_eq!(floor.counted(Why::Hedge), 0);
+    fixture.pool.infer(session).await.unwrap();
+    assert_eq!(fixture.counted(Why::Hedge), 0);
     for _ in 0..200 {
-        floor.send().await.unwrap();
+        fixture.send().await.unwrap();
     }
-    let hedges = floor.counted(Why::Hedge);
-    let calls = floor.pool.counts().calls;
+    let hedges = fixture.counted(Why::Hedge);
+    let calls = fixture.pool.counts().calls;
     assert!(1 <= hedges && hedges * 20 <= calls, "{hedges} hedges of {calls} calls");
     // Another model is not hedged.
-    let mut floor = hedged(millis(10)).await;
-    floor.tries().hedge = vec!["subtract".parse().unwrap()];
-    floor.network.set("press", Manner::Works(millis(40)));
-    floor.send().await.unwrap();
-    assert_eq!(floor.counted(Why::Hedge), 0);
+    let mut fixture = hedged(millis(10)).await;
+    fixture.tries().hedge = vec!["subtract".parse().unwrap()];
+    fixture.network.set("press", Manner::Works(millis(40)));
+    fixture.send().await.unwrap();
+    assert_eq!(fixture.counted(Why::Hedge), 0);
 }
 
-impl Floor {
+impl Fixture {
     /// Has the nodes answer so many calls, each within this time.
     async fn work(&self, calls: usize) {
         for _ in 0..calls {
@@ -356,81 +356,81 @@ impl Floor {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_lives_and_hangs_has_its_calls_answered_elsewhere_after_a_second() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
-    floor.work(10).await;
-    floor.network.set("press", Manner::Silent);
-    let (reply, took) = floor.send_to_press().await;
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
+    fixture.work(10).await;
+    fixture.network.set("press", Manner::Silent);
+    let (reply, took) = fixture.send_to_press().await;
     assert_eq!(reply.unwrap().report.node, id("weld"));
     assert!((millis(1_000)..=millis(1_010)).contains(&took), "{took:?}");
-    assert_eq!((floor.counted(Why::Slow), floor.counted(Why::Stall)), (1, 0));
+    assert_eq!((fixture.counted(Why::Slow), fixture.counted(Why::Stall)), (1, 0));
     // Three of them, and nobody waits for it any more.
-    floor.send_to_press().await.0.unwrap();
-    floor.send_to_press().await.0.unwrap();
-    assert!(floor.is_ejected("press") && floor.cancelled_all());
+    fixture.send_to_press().await.0.unwrap();
+    fixture.send_to_press().await.0.unwrap();
+    assert!(fixture.is_ejected("press") && fixture.cancelled_all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_model_that_takes_long_everywhere_hangs_only_after_three_times_as_long_as_is_usual() {
     let usual = millis(1_500);
-    let floor = Floor::with([("press", Manner::Works(usual)), ("weld", Manner::Works(usual))]);
+    let fixture = Fixture::with([("press", Manner::Works(usual)), ("weld", Manner::Works(usual))]);
     // Also the first calls, when nobody knows how long is usual.
-    floor.work(20).await;
-    assert_eq!((floor.counted(Why::Slow), floor.asked().len()), (0, 20));
-    floor.network.set("press", Manner::Silent);
-    let (reply, took) = floor.send_to_press().await;
+    fixture.work(20).await;
+    assert_eq!((fixture.counted(Why::Slow), fixture.asked().len()), (0, 20));
+    fixture.network.set("press", Manner::Silent);
+    let (reply, took) = fixture.send_to_press().await;
     assert_eq!(reply.unwrap().report.node, id("weld"));
     // A percentile is at most a quarter too large.
     let found = took.checked_sub(usual).unwrap();
     assert!((3 * usual..=3 * usual + 3 * usual / 4 + millis(10)).contains(&found), "{found:?}");
-    assert_eq!(floor.counted(Why::Slow), 1);
+    assert_eq!(fixture.counted(Why::Slow), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_takes_too_long_is_tried_elsewhere_within_the_budget_and_never_one_of_a_session() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
-    floor.work(10).await;
-    floor.network.set("press", Manner::Silent);
-    floor.empty_the_budget();
-    let (reply, _) = floor.send_to_press().await;
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
+    fixture.work(10).await;
+    fixture.network.set("press", Manner::Silent);
+    fixture.empty_the_budget();
+    let (reply, _) = fixture.send_to_press().await;
     assert!(matches!(reply, Err(CallError::Late { attempts: 1, .. })), "{reply:?}");
-    assert_eq!((floor.counted(Why::Slow), floor.pool.counts().refused), (0, 1));
+    assert_eq!((fixture.counted(Why::Slow), fixture.pool.counts().refused), (0, 1));
     // The budget is whole again.
     sleep(Duration::from_secs(20)).await;
-    let error = floor.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
+    let error = fixture.pool.infer(of_session(&["press", "weld"])).await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
-    assert_eq!(floor.counted(Why::Slow), 0);
+    assert_eq!(fixture.counted(Why::Slow), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_gateway_has_the_time_to_try_elsewhere_itself() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
     let gateway = |name| Candidate { serves: crate::Serves::Anything, ..candidate(name) };
-    floor.pool.balancer().update(["press", "weld"].map(gateway).to_vec(), Instant::now().into_std());
-    floor.work(10).await;
-    floor.network.set("press", Manner::Silent);
-    let (reply, took) = floor.send_to_press().await;
+    fixture.pool.balancer().update(["press", "weld"].map(gateway).to_vec(), Instant::now().into_std());
+    fixture.work(10).await;
+    fixture.network.set("press", Manner::Silent);
+    let (reply, took) = fixture.send_to_press().await;
     assert_eq!(reply.unwrap().report.node, id("weld"));
     assert!((millis(2_000)..=millis(2_010)).contains(&took), "{took:?}");
     sleep(Duration::from_secs(3)).await;
-    floor.network.set("press", Manner::Works(millis(1_900)));
-    assert_eq!(floor.send_to_press().await.0.unwrap().report.node, id("press"));
-    assert_eq!(floor.counted(Why::Slow), 1);
+    fixture.network.set("press", Manner::Works(millis(1_900)));
+    assert_eq!(fixture.send_to_press().await.0.unwrap().report.node, id("press"));
+    assert_eq!(fixture.counted(Why::Slow), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_try_of_a_hanging_call_that_ran_nothing_is_made_up_for_by_a_third() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
-    floor.work(10).await;
-    floor.network.set("press", Manner::Silent);
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK), ("saw", QUICK)]);
+    fixture.work(10).await;
+    fixture.network.set("press", Manner::Silent);
     let now = Instant::now().into_std();
     // Nobody knows yet that the weld is leaving.
-    floor.network.set("weld", Manner::Fails(FaultCode::Draining));
-    floor.pool.balancer().update(vec![candidate("press"), candidate("weld")], now);
-    let call = floor.send_to_press();
+    fixture.network.set("weld", Manner::Fails(FaultCode::Draining));
+    fixture.pool.balancer().update(vec![candidate("press"), candidate("weld")], now);
+    let call = fixture.send_to_press();
     let saw_comes = async {
         sleep(millis(900)).await;
         let all = ["press", "weld", "saw"].map(candidate).to_vec();
-        floor.pool.balancer().update(all, Instant::now().into_std());
+        fixture.pool.balancer().update(all, Instant::now().into_std());
     };
     let ((reply, took), ()) = tokio::join!(call, saw_comes);
     let reply = reply.unwrap();
@@ -439,36 +439,36 @@ async fn a_second_try_of_a_hanging_call_that_ran_nothing_is_made_up_for_by_a_thi
 
 #[tokio::test(start_paused = true)]
 async fn a_second_try_goes_to_a_node_that_was_heard_meanwhile_and_to_another_where_none_was() {
-    let floor = Floor::with([("press", QUICK), ("glue", QUICK), ("weld", QUICK)]);
-    floor.work(9).await;
+    let fixture = Fixture::with([("press", QUICK), ("glue", QUICK), ("weld", QUICK)]);
+    fixture.work(9).await;
     // What silences the press silences the glue, whose turn would be next.
-    floor.network.set("press", STALLED);
-    floor.network.set("glue", STALLED);
+    fixture.network.set("press", STALLED);
+    fixture.network.set("glue", STALLED);
     sleep(millis(100)).await;
     let weld_answers = async {
         sleep(millis(100)).await;
         let others = [id("press"), id("glue")];
         let now = || Instant::now().into_std();
-        let lease = floor.pool.balancer().lease(Wanted::Model(&add(), None), &others, now()).unwrap();
-        floor.pool.report(lease, Outcome::Heard);
+        let lease = fixture.pool.balancer().lease(Wanted::Model(&add(), None), &others, now()).unwrap();
+        fixture.pool.report(lease, Outcome::Heard);
     };
-    let (reply, ()) = tokio::join!(floor.send(), weld_answers);
-    let asked = floor.asked()[9..].to_vec();
+    let (reply, ()) = tokio::join!(fixture.send(), weld_answers);
+    let asked = fixture.asked()[9..].to_vec();
     assert_eq!((asked, reply.unwrap().report.node), (vec![id("press"), id("weld")], id("weld")));
 
     // Nobody was heard: any other is better than none.
-    let floor = Floor::with([("press", STALLED), ("weld", QUICK)]);
-    assert_eq!(floor.send().await.unwrap().report.node, id("weld"));
+    let fixture = Fixture::with([("press", STALLED), ("weld", QUICK)]);
+    assert_eq!(fixture.send().await.unwrap().report.node, id("weld"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_left_a_node_before_it_was_connected_is_not_sent_there_any_more() {
     let connects = Manner::Connects(millis(400), millis(1));
-    let floor = Floor::with([("press", connects), ("weld", Manner::Works(millis(900)))]);
-    let call = floor.send();
+    let fixture = Fixture::with([("press", connects), ("weld", Manner::Works(millis(900)))]);
+    let call = fixture.send();
     let looks = async {
         sleep(millis(300)).await;
-        floor.network.open.load(Relaxed)
+        fixture.network.open.load(Relaxed)
     };
     let (reply, open) = tokio::join!(call, looks);
     assert_eq!((open, reply.unwrap().report.node), (1, id("weld")));
@@ -478,27 +478,27 @@ async fn a_call_that_left_a_node_before_it_was_connected_is_not_sent_there_any_m
 async fn a_call_that_was_sent_since_the_last_look_may_have_run() {
     // Connected after the last look before the deadline, and it hangs.
     let connects = Manner::Connects(millis(380), Duration::from_secs(60));
-    let floor = Floor::with([("press", connects)]);
-    let error = floor.pool.infer(call(millis(400))).await.unwrap_err();
+    let fixture = Fixture::with([("press", connects)]);
+    let error = fixture.pool.infer(call(millis(400))).await.unwrap_err();
     assert!(matches!(error, CallError::Late { executed: Executed::Maybe, .. }), "{error:?}");
-    let floor = Floor::with([("press", Manner::Connects(Duration::from_secs(1), Duration::ZERO))]);
-    let error = floor.pool.infer(call(millis(400))).await.unwrap_err();
+    let fixture = Fixture::with([("press", Manner::Connects(Duration::from_secs(1), Duration::ZERO))]);
+    let error = fixture.pool.infer(call(millis(400))).await.unwrap_err();
     assert!(matches!(error, CallError::Late { executed: Executed::No, .. }), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_is_found_also_where_callers_go_away_before_their_deadline() {
-    let floor = Floor::with([("press", QUICK), ("weld", QUICK)]);
-    floor.work(10).await;
-    floor.network.set("press", Manner::Silent);
+    let fixture = Fixture::with([("press", QUICK), ("weld", QUICK)]);
+    fixture.work(10).await;
+    fixture.network.set("press", Manner::Silent);
     let mut gone = 0;
     for _ in 0..200 {
-        gone += u32::from(tokio::time::timeout(millis(700), floor.send()).await.is_err());
+        gone += u32::from(tokio::time::timeout(millis(700), fixture.send()).await.is_err());
         sleep(millis(100)).await;
     }
     // Three, and one after each ejection.
-    assert!((3..=6).contains(&gone) && floor.cancelled_all(), "{gone}");
-    let statistics = floor.pool.balancer().statistics(Instant::now().into_std());
+    assert!((3..=6).contains(&gone) && fixture.cancelled_all(), "{gone}");
+    let statistics = fixture.pool.balancer().statistics(Instant::now().into_std());
     assert!(0 < statistics[&id("press")].ejections[crate::EjectionReason::Errors as usize]);
 }
 
@@ -508,23 +508,23 @@ async fn a_caller_that_goes_away_takes_every_try_and_every_place_back() {
     for after in gives_up_after {
         // Stalled: two tries run. Accused: one has failed, and the second opinion runs.
         for press in [STALLED, Manner::ModelFails(millis(2)), Manner::Breaks(millis(1))] {
-            let floor = Floor::with([("press", press), ("weld", Manner::Silent)]);
-            let waits = tokio::time::timeout(millis(after), floor.send());
+            let fixture = Fixture::with([("press", press), ("weld", Manner::Silent)]);
+            let waits = tokio::time::timeout(millis(after), fixture.send());
             assert!(waits.await.is_err(), "{after} {press:?}");
-            assert!(floor.cancelled_all(), "{after} {press:?}");
-            assert!(floor.failures("press") <= 1);
+            assert!(fixture.cancelled_all(), "{after} {press:?}");
+            assert!(fixture.failures("press") <= 1);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_opinion_that_nobody_can_give_costs_no_repeat() {
-    let floor = Floor::with([("press", Manner::ModelFails(millis(2)))]);
+    let fixture = Fixture::with([("press", Manner::ModelFails(millis(2)))]);
     for _ in 0..30 {
-        assert_eq!(floor.send().await.unwrap_err().attempts(), 1);
+        assert_eq!(fixture.send().await.unwrap_err().attempts(), 1);
     }
-    assert_eq!(floor.pool.counts().refused, 0);
-    assert!(floor.pool.budget.repeat(Instant::now().into_std()));
+    assert_eq!(fixture.pool.counts().refused, 0);
+    assert!(fixture.pool.budget.repeat(Instant::now().into_std()));
 }
 
 fn manner() -> impl Strategy<Value = Manner> {
@@ -559,27 +559,27 @@ proptest! {
         runtime.block_on(async {
             let names = ["press", "weld", "saw", "drill"];
             let nodes: [_; 4] = std::array::from_fn(|i| (names[i], manners[i]));
-            let mut floor = if hedge { hedged(millis(10)).await } else { Floor::with(nodes) };
+            let mut fixture = if hedge { hedged(millis(10)).await } else { Fixture::with(nodes) };
             if hedge {
                 let now = Instant::now().into_std();
-                floor.pool.balancer().update(names.iter().map(|name| candidate(name)).collect(), now);
-                nodes.iter().for_each(|(name, manner)| floor.network.set(name, *manner));
-                floor.network.seen.lock().unwrap().clear();
-                *floor.network.started.lock().unwrap() = None;
+                fixture.pool.balancer().update(names.iter().map(|name| candidate(name)).collect(), now);
+                nodes.iter().for_each(|(name, manner)| fixture.network.set(name, *manner));
+                fixture.network.seen.lock().unwrap().clear();
+                *fixture.network.started.lock().unwrap() = None;
             }
             if hasty {
-                floor.tries().stall_after = Some(millis(60));
+                fixture.tries().stall_after = Some(millis(60));
             }
             let within = Duration::from_secs(3);
             let wanted = if of_a_session { InferCall { deadline: Instant::now() + within, ..of_session(&["press"]) } } else { call(within) };
             let start = Instant::now();
-            let result = floor.pool.infer(wanted).await;
+            let result = fixture.pool.infer(wanted).await;
             assert!(start.elapsed() <= within + millis(25), "{:?}", start.elapsed());
             // Nothing goes on behind the caller's back.
-            assert!(floor.cancelled_all());
-            let asked = floor.asked();
+            assert!(fixture.cancelled_all());
+            let asked = fixture.asked();
             sleep(Duration::from_secs(10)).await;
-            assert_eq!(floor.asked(), asked);
+            assert_eq!(fixture.asked(), asked);
             assert!(asked.len() <= 3, "{asked:?}");
             let attempts = result.as_ref().map_or_else(CallError::attempts, |reply| reply.report.attempts);
             assert!(usize::from(attempts) <= asked.len(), "{attempts} of {asked:?}");
@@ -587,7 +587,7 @@ proptest! {
                 assert_eq!(usize::from(attempts), asked.len());
             }
             let may_run = |node: &&NodeId| !matches!(
-                floor.network.manner(**node),
+                fixture.network.manner(**node),
                 Manner::Fails(FaultCode::Busy | FaultCode::Draining) | Manner::Away | Manner::HasNoState
                     // Left before it was connected.
                     | Manner::Connects(..)

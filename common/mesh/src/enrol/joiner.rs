@@ -24,10 +24,11 @@ use quinn::{
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::{Fingerprint, JOIN_ALPN, JOIN_TIME_MAX, JoinError, RenewExpiredError, exporter, limits};
+use super::{Fingerprint, JOIN_TIME_MAX, JoinError, RenewExpiredError, exporter, limits};
 use crate::{
     BindError, CloseCode, MeshConfig, Refuser,
     call::{Answer, read_answer},
+    config::JOIN_ALPN,
     endpoint::dialling_socket,
     error::{refusal, tls_alert},
     frames::{FrameReader, write_frame},

@@ -6,13 +6,13 @@ use lineside_mesh::{CallFailure, Destination, MeshConfig, Outbound, testing::See
 use lineside_wire::{CallContext, Empty, FaultCode, Role, method};
 use tokio::{task::unconstrained, time::timeout};
 
-use super::floor::{Floor, Member, PATIENCE, POISON, hold, infer, ping};
+use super::test_cluster::{Member, PATIENCE, POISON, TestCluster, hold, infer, ping};
 
 #[tokio::test]
 async fn what_is_too_long_for_a_frame_fails_alone() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let limits = MeshConfig::dialling().limits;
     let [too_long, too_long_an_answer] =
         [limits.document_bytes_max, limits.answer_bytes_max].map(|max| usize::try_from(max).unwrap());
@@ -29,9 +29,9 @@ async fn what_is_too_long_for_a_frame_fails_alone() {
 
 #[tokio::test]
 async fn calls_of_every_size_come_back_as_they_went_and_aligned() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     for bytes in [0, 1, 100, 16_000, 16_384, 70_000, 3_000_000] {
         let reply = gateway.mesh.call(press.destination(), infer(bytes)).await.unwrap();
         let expected = infer(bytes).payload.into_chunks().concat();
@@ -45,9 +45,9 @@ async fn calls_of_every_size_come_back_as_they_went_and_aligned() {
 
 #[tokio::test]
 async fn many_calls_share_one_connection_and_none_is_mixed_up() {
-    let floor = Floor::new();
-    let mut press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let mut press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let calls = (0..300_u64).map(|i| {
         let mut call = infer(usize::try_from(i * 97).unwrap());
         call.context = CallContext { timeout_us: Some(i), ..CallContext::default() };
@@ -65,9 +65,9 @@ async fn many_calls_share_one_connection_and_none_is_mixed_up() {
 
 #[tokio::test]
 async fn calls_beyond_the_shared_streams_window_wait_and_those_that_are_dropped_leave_it_intact() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     gateway.mesh.call(press.destination(), ping()).await.unwrap();
     let call = infer(16_000);
     let send = || gateway.mesh.call(press.destination(), call.clone());
@@ -84,17 +84,17 @@ async fn calls_beyond_the_shared_streams_window_wait_and_those_that_are_dropped_
 
 #[tokio::test]
 async fn the_future_of_a_call_is_cheap_to_move() {
-    let floor = Floor::new();
-    let press = floor.member("press");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
     let size = size_of_val(&press.mesh.call(press.destination(), ping()));
     assert!(size <= 1_024, "{size} bytes");
 }
 
 #[tokio::test]
 async fn a_dropped_call_is_cancelled_at_the_peer() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     for big in [false, true] {
         let mut call = hold();
         if big {
@@ -114,9 +114,9 @@ async fn a_dropped_call_is_cancelled_at_the_peer() {
 
 #[tokio::test]
 async fn a_call_whose_peer_vanishes_is_lost_and_says_so() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let mut gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let mut gateway = cluster.member("gateway");
     let to = press.destination();
     let node = press.identity.node();
     let open = gateway.mesh.call(to, hold());
@@ -131,9 +131,9 @@ async fn a_call_whose_peer_vanishes_is_lost_and_says_so() {
 
 #[tokio::test]
 async fn a_call_dropped_by_its_service_is_answered_with_an_internal_fault() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let drop_it = async {
         press.held.until_one().await;
         press.held.calls.lock().unwrap().clear();
@@ -145,10 +145,10 @@ async fn a_call_dropped_by_its_service_is_answered_with_an_internal_fault() {
 
 #[tokio::test]
 async fn a_panicking_call_ends_its_own_connection_and_no_other() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
-    let unlucky = floor.member("unlucky");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
+    let unlucky = cluster.member("unlucky");
     gateway.mesh.call(press.destination(), ping()).await.unwrap();
     let lost = unlucky.mesh.call(press.destination(), Outbound::new(method::MODELS_LIST, Empty {})).await;
     assert!(matches!(lost, Err(CallFailure::Lost { .. })), "{lost:?}");
@@ -158,10 +158,10 @@ async fn a_panicking_call_ends_its_own_connection_and_no_other() {
 
 #[tokio::test]
 async fn a_panic_in_what_takes_gossip_ends_its_connection_whose_peer_dials_anew() {
-    let floor = Floor::new();
-    let mut press = floor.member("press");
-    let gateway = floor.member("gateway");
-    let mut unlucky = floor.member("unlucky");
+    let cluster = TestCluster::new();
+    let mut press = cluster.member("press");
+    let gateway = cluster.member("gateway");
+    let mut unlucky = cluster.member("unlucky");
     gateway.mesh.call(press.destination(), ping()).await.unwrap();
     unlucky.mesh.call(press.destination(), ping()).await.unwrap();
     unlucky.mesh.send_gossip(press.destination(), Bytes::from_static(POISON));
@@ -175,9 +175,9 @@ async fn a_panic_in_what_takes_gossip_ends_its_connection_whose_peer_dials_anew(
 
 #[tokio::test]
 async fn a_role_may_only_call_what_its_table_allows() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let plc = floor.caller(Role::Client, "plc");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let plc = cluster.caller(Role::Client, "plc");
     plc.mesh.call(press.destination(), ping()).await.unwrap();
     let denied = plc.mesh.call(press.destination(), Outbound::new(method::MODELS_UNLOAD, Empty {})).await;
     let unknown = plc.mesh.call(press.destination(), Outbound::new("no.such", Empty {})).await;
@@ -192,9 +192,9 @@ async fn a_role_may_only_call_what_its_table_allows() {
 
 #[tokio::test]
 async fn a_peer_that_was_dialled_calls_back_on_the_same_connection() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     press.mesh.call(gateway.destination(), ping()).await.unwrap();
     // Nobody is there: only the connection that stands leads to the press.
     let nowhere = Destination { address: "127.0.0.1:1".parse().unwrap(), ..press.destination() };
@@ -204,11 +204,11 @@ async fn a_peer_that_was_dialled_calls_back_on_the_same_connection() {
 
 #[tokio::test]
 async fn a_command_with_a_members_identity_gets_nothing_that_is_meant_for_the_member() {
-    let floor = Floor::new();
-    let mut gateway = floor.member("gateway");
-    let press = floor.member("press");
+    let cluster = TestCluster::new();
+    let mut gateway = cluster.member("gateway");
+    let press = cluster.member("press");
     let command =
-        Member::start_as(false, floor.identity(Role::Node, "press"), MeshConfig::dialling()).unwrap();
+        Member::start_as(false, cluster.identity(Role::Node, "press"), MeshConfig::dialling()).unwrap();
     for caller in [&press, &command] {
         caller.mesh.call(gateway.destination(), ping()).await.unwrap();
         gateway.sees(&Seen::Met(press.identity.node())).await;
@@ -223,18 +223,18 @@ async fn a_command_with_a_members_identity_gets_nothing_that_is_meant_for_the_me
 
 #[tokio::test]
 async fn gossip_arrives_with_the_senders_proven_name() {
-    let floor = Floor::new();
-    let mut press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let mut press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     gateway.mesh.send_gossip(press.destination(), Bytes::from_static(b"hear hear"));
     press.sees(&Seen::Gossip(gateway.identity.node(), Bytes::from_static(b"hear hear"))).await;
 }
 
 #[tokio::test]
 async fn of_two_machines_with_one_id_each_hears_the_gossip_that_is_meant_for_it() {
-    let floor = Floor::new();
-    let gateway = floor.member("gateway");
-    let mut copies = [floor.member("press"), floor.member("press")];
+    let cluster = TestCluster::new();
+    let gateway = cluster.member("gateway");
+    let mut copies = [cluster.member("press"), cluster.member("press")];
     for copy in &copies {
         gateway.mesh.greet(copy.mesh.local_addr(), None).await.unwrap();
     }

@@ -1,18 +1,18 @@
 //! Connections that come about, or do not.
 
-use std::{sync::Arc, time::Duration, time::SystemTime};
+use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{Identity, Refusal, Subject};
 use lineside_mesh::{CallFailure, DialError, MTU_MAX, MeshConfig, testing::Seen};
-use lineside_wire::Role;
+use lineside_wire::{Role, wall_clock};
 use tokio::time::timeout;
 
-use super::floor::{Floor, Member, PATIENCE, ping};
+use super::test_cluster::{Member, PATIENCE, TestCluster, ping};
 
 #[tokio::test]
 async fn another_cluster_is_refused_with_a_reason_on_both_sides() {
-    let ours = Floor::new();
-    let theirs = Floor::new();
+    let ours = TestCluster::new();
+    let theirs = TestCluster::new();
     let press = ours.member("press");
     let stranger = theirs.member("stranger");
     let refused = stranger.mesh.greet(press.mesh.local_addr(), None).await.unwrap_err();
@@ -23,11 +23,11 @@ async fn another_cluster_is_refused_with_a_reason_on_both_sides() {
 
 #[tokio::test]
 async fn an_expired_member_hears_why_it_is_refused() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let long_ago = SystemTime::now() - Duration::from_secs(400 * 24 * 3600);
-    let issued = floor.authority.issue(&Subject::new(Role::Node, "old"), long_ago).unwrap();
-    let directory = floor.home.path().join("old");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let long_ago = wall_clock() - Duration::from_secs(400 * 24 * 3600);
+    let issued = cluster.authority.issue(&Subject::new(Role::Node, "old"), long_ago).unwrap();
+    let directory = cluster.home.path().join("old");
     Identity::store(&directory, &issued).unwrap();
     let old = Member::start(Arc::new(Identity::load(&directory).unwrap()), MeshConfig::dialling()).unwrap();
     // The dialler's handshake succeeds; the refusal comes late and is still told as what it is.
@@ -37,11 +37,11 @@ async fn an_expired_member_hears_why_it_is_refused() {
 
 #[tokio::test]
 async fn a_silent_address_is_given_up_and_then_rests() {
-    let floor = Floor::new();
+    let cluster = TestCluster::new();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut config = MeshConfig::dialling();
     config.timing.connect = Duration::from_millis(100);
-    let gateway = Member::start(floor.identity(Role::Gateway, "gateway"), config).unwrap();
+    let gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), config).unwrap();
     let address = silent.local_addr().unwrap();
     assert!(matches!(gateway.mesh.greet(address, None).await, Err(DialError::Timeout { .. })));
     assert!(matches!(gateway.mesh.greet(address, None).await, Err(DialError::Backoff { .. })));
@@ -49,9 +49,9 @@ async fn a_silent_address_is_given_up_and_then_rests() {
 
 #[tokio::test]
 async fn an_address_in_use_is_named_with_a_way_out() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let Err(error) = floor.member_at(Role::Node, "weld", press.mesh.local_addr()) else {
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let Err(error) = cluster.member_at(Role::Node, "weld", press.mesh.local_addr()) else {
         panic!("bound twice")
     };
     let text = error.to_string();
@@ -60,14 +60,14 @@ async fn an_address_in_use_is_named_with_a_way_out() {
 
 #[tokio::test]
 async fn a_dial_whose_hello_is_never_answered_leaves_no_connection_behind() {
-    let floor = Floor::new();
-    let identity = floor.identity(Role::Node, "mute");
+    let cluster = TestCluster::new();
+    let identity = cluster.identity(Role::Node, "mute");
     let tls = lineside_certs::server_config(&identity, &[lineside_mesh::ALPN]).unwrap();
     let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
     let mute =
         quinn::Endpoint::server(quinn::ServerConfig::with_crypto(Arc::new(tls)), ([127, 0, 0, 1], 0).into())
             .unwrap();
-    let gateway = floor.caller(Role::Gateway, "gateway");
+    let gateway = cluster.caller(Role::Gateway, "gateway");
     let address = mute.local_addr().unwrap();
     let (dialled, connection) = tokio::join!(gateway.mesh.greet(address, Some(identity.node())), async {
         mute.accept().await.unwrap().await.unwrap()
@@ -79,9 +79,9 @@ async fn a_dial_whose_hello_is_never_answered_leaves_no_connection_behind() {
 
 #[tokio::test]
 async fn a_gateway_with_sixty_four_threads_keeps_a_connection_for_each() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let shards: Vec<_> = (0..65).map(|_| floor.caller(Role::Gateway, "gateway")).collect();
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let shards: Vec<_> = (0..65).map(|_| cluster.caller(Role::Gateway, "gateway")).collect();
     for _ in 0..2 {
         for shard in &shards {
             shard.mesh.call(press.destination(), ping()).await.unwrap();
@@ -97,11 +97,11 @@ async fn a_gateway_with_sixty_four_threads_keeps_a_connection_for_each() {
 
 #[tokio::test]
 async fn where_long_packets_are_asked_for_both_sides_send_them() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let usual = floor.caller(Role::Gateway, "usual");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let usual = cluster.caller(Role::Gateway, "usual");
     let large = MeshConfig { mtu_max: MTU_MAX, ..MeshConfig::dialling() };
-    let large = Member::start(floor.identity(Role::Gateway, "large"), large).unwrap();
+    let large = Member::start(cluster.identity(Role::Gateway, "large"), large).unwrap();
     let packets = |from: &Member, to: &Member| from.mesh.connected(to.identity.node()).unwrap().mtu;
     let both = async {
         while packets(&large, &press) <= 1_452 || packets(&press, &large) <= 1_452 {

@@ -10,13 +10,13 @@ use lineside_wire::{
 };
 use tokio::time::timeout;
 
-use super::floor::{Floor, Member, PATIENCE, infer, ping};
+use super::test_cluster::{Member, PATIENCE, TestCluster, infer, ping};
 
 #[tokio::test]
 async fn hostile_frames_end_their_call_and_not_the_process() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let identity = floor.identity(Role::Gateway, "fuzzer");
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let identity = fixture.identity(Role::Gateway, "fuzzer");
     let raw = RawPeer::connect(&identity, &press).await;
     // Nested without end, a length without bytes, trailing bytes, a key twice, a forbidden byte.
     let documents: [&[u8]; 5] =
@@ -26,15 +26,15 @@ async fn hostile_frames_end_their_call_and_not_the_process() {
         let message = String::from_utf8_lossy(&answer).into_owned();
         assert!(message.contains("code"), "no typed error for {:?}: {message}", &document[..2]);
     }
-    let gateway = floor.member("gateway");
+    let gateway = fixture.member("gateway");
     gateway.mesh.call(press.destination(), ping()).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_request_without_params_is_answered_as_one_with_none_in_them() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let raw = RawPeer::connect(&floor.identity(Role::Client, "plc"), &press).await;
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let raw = RawPeer::connect(&fixture.identity(Role::Client, "plc"), &press).await;
     raw.say_hello(&press).await;
     let (mut send, mut recv) = raw.connection.open_bi().await.unwrap();
     let ping = b"\x82\xa2id\x02\xa6method\xa4ping";
@@ -48,9 +48,9 @@ async fn a_request_without_params_is_answered_as_one_with_none_in_them() {
 
 #[tokio::test]
 async fn what_looks_like_an_answer_is_no_longer_than_a_request_where_nothing_was_asked() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let raw = RawPeer::connect(&floor.identity(Role::Client, "plc"), &press).await;
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let raw = RawPeer::connect(&fixture.identity(Role::Client, "plc"), &press).await;
     raw.say_hello(&press).await;
     let (mut send, mut recv) = raw.connection.open_bi().await.unwrap();
     let mut head = vec![1, 3, 0, 0];
@@ -63,9 +63,9 @@ async fn what_looks_like_an_answer_is_no_longer_than_a_request_where_nothing_was
 
 #[tokio::test]
 async fn who_does_not_read_its_answers_is_told_busy_in_time() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let raw = RawPeer::connect(&floor.identity(Role::Client, "plc"), &press).await;
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let raw = RawPeer::connect(&fixture.identity(Role::Client, "plc"), &press).await;
     raw.say_hello(&press).await;
     let mut unread = Vec::new();
     for _ in 0..70 {
@@ -86,14 +86,14 @@ async fn who_does_not_read_its_answers_is_told_busy_in_time() {
     };
     timeout(PATIENCE, refused).await.expect("the answers pile up without end");
     // Others are served as ever.
-    floor.member("gateway").mesh.call(press.destination(), ping()).await.unwrap();
+    fixture.member("gateway").mesh.call(press.destination(), ping()).await.unwrap();
 }
 
 #[tokio::test]
 async fn who_sends_much_at_once_and_never_ends_it_is_told_busy() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let raw = RawPeer::connect(&floor.identity(Role::Client, "plc"), &press).await;
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let raw = RawPeer::connect(&fixture.identity(Role::Client, "plc"), &press).await;
     raw.say_hello(&press).await;
     let frame = |payload_length: u32| {
         let mut frame = raw_request(method::INFER, &Empty {}).to_vec();
@@ -116,7 +116,7 @@ async fn who_sends_much_at_once_and_never_ends_it_is_told_busy() {
     // The streams have no order among them.
     let refused = async { while !answer().await {} };
     timeout(PATIENCE, refused).await.expect("payloads are held without end");
-    floor.member("gateway").mesh.call(press.destination(), infer(100_000)).await.unwrap();
+    fixture.member("gateway").mesh.call(press.destination(), infer(100_000)).await.unwrap();
     begun.clear();
     let taken_again = async { while answer().await {} };
     timeout(PATIENCE, taken_again).await.expect("the room is free again");
@@ -124,9 +124,9 @@ async fn who_sends_much_at_once_and_never_ends_it_is_told_busy() {
 
 #[tokio::test]
 async fn a_notification_on_a_stream_of_its_own_is_worked_on_to_its_end() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let raw = RawPeer::connect(&floor.identity(Role::Client, "plc"), &press).await;
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let raw = RawPeer::connect(&fixture.identity(Role::Client, "plc"), &press).await;
     raw.say_hello(&press).await;
     let (mut send, _recv) = raw.connection.open_bi().await.unwrap();
     let notification = EncodedFrame::notification(method::CLUSTER_STATUS, &Empty {});
@@ -137,13 +137,13 @@ async fn a_notification_on_a_stream_of_its_own_is_worked_on_to_its_end() {
 
 #[tokio::test]
 async fn a_peer_that_lets_no_stream_be_opened_loses_its_connection() {
-    let floor = Floor::new();
+    let fixture = TestCluster::new();
     let mut config = MeshConfig::listening(([127, 0, 0, 1], 0).into());
     config.timing.progress = Duration::from_millis(300);
-    let press = Member::start(floor.identity(Role::Node, "press"), config).unwrap();
+    let press = Member::start(fixture.identity(Role::Node, "press"), config).unwrap();
     let mut transport = quinn::TransportConfig::default();
     transport.max_concurrent_bidi_streams(0_u8.into()).keep_alive_interval(Some(Duration::from_millis(100)));
-    let raw = RawPeer::connect_with(&floor.identity(Role::Client, "plc"), &press, transport).await;
+    let raw = RawPeer::connect_with(&fixture.identity(Role::Client, "plc"), &press, transport).await;
     let end = timeout(PATIENCE, raw.connection.closed()).await.expect("the connection ends");
     assert!(matches!(end, quinn::ConnectionError::ApplicationClosed(_)), "{end}");
 }

@@ -7,13 +7,13 @@ use lineside_mesh::{CallFailure, MeshConfig, Outbound};
 use lineside_wire::{Empty, FaultCode, MembersResult, decode_part, method};
 use tokio::time::timeout;
 
-use super::floor::{Floor, PATIENCE, count_to, full_cluster, ping};
+use super::test_cluster::{PATIENCE, TestCluster, count_to, full_cluster, ping};
 
 #[tokio::test]
 async fn the_list_of_a_full_cluster_passes_whole_and_as_an_item() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let list = || Outbound::new(method::CLUSTER_MEMBERS, Empty {});
     let reply = gateway.mesh.call(press.destination(), list()).await.unwrap();
     let limits = MeshConfig::dialling().limits;
@@ -27,9 +27,9 @@ async fn the_list_of_a_full_cluster_passes_whole_and_as_an_item() {
 
 #[tokio::test]
 async fn the_parts_of_a_result_come_in_order_and_then_it_ends() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     for bytes in [0, 100, 70_000] {
         let mut items = Box::pin(gateway.mesh.call_streaming(press.destination(), count_to(20, bytes)));
         for number in 0..20 {
@@ -47,9 +47,9 @@ async fn who_reads_slowly_makes_the_maker_wait() {
     const MIB: usize = 1 << 20;
     /// The stream's window, the items that may be made ahead, those being written, and the one that is being read.
     const AHEAD_MAX: u64 = 4 + 4 + 4 + 1;
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut items = Box::pin(gateway.mesh.call_streaming(press.destination(), count_to(60, MIB)));
     let mut read = 0;
     while let Some(item) = timeout(PATIENCE, items.next()).await.expect("an item comes") {
@@ -65,9 +65,9 @@ async fn who_reads_slowly_makes_the_maker_wait() {
 
 #[tokio::test]
 async fn dropping_a_streamed_result_frees_its_maker() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     // One that waits for its reader, and one that was read up to now.
     for (bytes, read) in [(1 << 20, 1), (0, 3)] {
         let mut items = Box::pin(gateway.mesh.call_streaming(press.destination(), count_to(u64::MAX, bytes)));
@@ -83,9 +83,9 @@ async fn dropping_a_streamed_result_frees_its_maker() {
 
 #[tokio::test]
 async fn a_streamed_result_whose_peer_vanishes_is_lost() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut items = Box::pin(gateway.mesh.call_streaming(press.destination(), count_to(u64::MAX, 1 << 20)));
     items.next().await.unwrap().unwrap();
     press.mesh.shutdown().await;
@@ -103,9 +103,9 @@ async fn a_streamed_result_whose_peer_vanishes_is_lost() {
 
 #[tokio::test]
 async fn a_method_that_does_not_stream_ends_a_stream_at_once_and_a_fault_breaks_it() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut items = Box::pin(gateway.mesh.call_streaming(press.destination(), ping()));
     assert!(items.next().await.is_none());
     let unknown = Outbound::new("no.such", Empty {});

@@ -2,8 +2,8 @@
 
 mod calls;
 mod dialling;
-mod floor;
 mod hostile;
 mod items;
 mod silence;
+mod test_cluster;
 mod tunnels;

@@ -9,17 +9,17 @@ use lineside_mesh::{CallFailure, Destination, MeshConfig, Timing, testing::Seen}
 use lineside_wire::{Empty, PayloadBuilder, Role};
 use tokio::{net::UdpSocket, time::timeout};
 
-use super::floor::{Floor, Member, PATIENCE, hold, infer, ping};
+use super::test_cluster::{Member, PATIENCE, TestCluster, hold, infer, ping};
 
 #[tokio::test]
 async fn a_restarted_peer_is_found_again_by_the_next_call() {
-    let floor = Floor::new();
-    let mut gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let mut gateway = cluster.member("gateway");
     // A runtime of its own stands for the process: it dies without a word.
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let press = {
         let _inside = process.enter();
-        floor.member("press")
+        cluster.member("press")
     };
     let address = press.mesh.local_addr();
     let node = press.identity.node();
@@ -28,7 +28,7 @@ async fn a_restarted_peer_is_found_again_by_the_next_call() {
     drop(press);
 
     let again = loop {
-        match floor.member_at(Role::Node, "press", address) {
+        match cluster.member_at(Role::Node, "press", address) {
             Ok(member) => break member,
             Err(_) => tokio::task::yield_now().await,
         }
@@ -45,14 +45,14 @@ fn patient(address: SocketAddr) -> MeshConfig {
 
 #[tokio::test]
 async fn calls_to_a_process_that_died_are_lost_long_before_quic_gives_it_up() {
-    let floor = Floor::new();
+    let cluster = TestCluster::new();
     let any = ([127, 0, 0, 1], 0).into();
-    let gateway = Member::start(floor.identity(Role::Gateway, "gateway"), patient(any)).unwrap();
+    let gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), patient(any)).unwrap();
     // A runtime of its own stands for the process: it dies without a word.
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let press = {
         let _inside = process.enter();
-        Member::start(floor.identity(Role::Node, "press"), patient(any)).unwrap()
+        Member::start(cluster.identity(Role::Node, "press"), patient(any)).unwrap()
     };
     let to = press.destination();
     let dies = async {
@@ -103,11 +103,11 @@ impl Router {
 
 #[tokio::test]
 async fn a_member_that_gives_few_signs_of_life_is_found_dead_by_the_first_call() {
-    let floor = Floor::new();
+    let cluster = TestCluster::new();
     let quiet =
         || MeshConfig { timing: Timing::of_gossip(), ..MeshConfig::listening(([127, 0, 0, 1], 0).into()) };
-    let gateway = Member::start(floor.identity(Role::Gateway, "gateway"), quiet()).unwrap();
-    let press = Member::start(floor.identity(Role::Node, "press"), quiet()).unwrap();
+    let gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), quiet()).unwrap();
+    let press = Member::start(cluster.identity(Role::Node, "press"), quiet()).unwrap();
     let router = Router::between(gateway.mesh.local_addr(), press.mesh.local_addr()).await;
     let to = Destination { address: router.address, ..press.destination() };
     gateway.mesh.call(to, ping()).await.unwrap();
@@ -118,10 +118,10 @@ async fn a_member_that_gives_few_signs_of_life_is_found_dead_by_the_first_call()
 
 #[tokio::test]
 async fn a_connection_without_calls_is_closed_and_the_next_call_dials_anew() {
-    let floor = Floor::new();
-    let press = floor.member("press");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
     let config = MeshConfig { unused_max: Some(Duration::from_millis(50)), ..MeshConfig::dialling() };
-    let mut gateway = Member::start(floor.identity(Role::Gateway, "gateway"), config).unwrap();
+    let mut gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), config).unwrap();
     for _ in 0..2 {
         gateway.mesh.call(press.destination(), ping()).await.unwrap();
         gateway.sees(&Seen::Lost(press.identity.node())).await;
@@ -130,10 +130,10 @@ async fn a_connection_without_calls_is_closed_and_the_next_call_dials_anew() {
 
 #[tokio::test]
 async fn a_peer_behind_a_router_that_turns_strangers_away_is_not_given_up_when_it_is_silent() {
-    let floor = Floor::new();
+    let cluster = TestCluster::new();
     let any = ([127, 0, 0, 1], 0).into();
-    let gateway = Member::start(floor.identity(Role::Gateway, "gateway"), patient(any)).unwrap();
-    let press = Member::start(floor.identity(Role::Node, "press"), patient(any)).unwrap();
+    let gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), patient(any)).unwrap();
+    let press = Member::start(cluster.identity(Role::Node, "press"), patient(any)).unwrap();
     let router = Router::between(gateway.mesh.local_addr(), press.mesh.local_addr()).await;
     let to = Destination { address: router.address, ..press.destination() };
     gateway.mesh.call(to, infer(10)).await.unwrap();
@@ -161,9 +161,9 @@ async fn a_peer_behind_a_router_that_turns_strangers_away_is_not_given_up_when_i
 
 #[tokio::test]
 async fn who_dialled_from_behind_such_a_router_may_be_silent_for_a_moment() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let router = Router::between(gateway.mesh.local_addr(), press.mesh.local_addr()).await;
     gateway.mesh.call(Destination { address: router.address, ..press.destination() }, ping()).await.unwrap();
     router.stopped.store(true, SeqCst);

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::floor::{Far, Floor, Member, PATIENCE, hold, infer, ping};
+use super::test_cluster::{Far, Member, PATIENCE, TestCluster, hold, infer, ping};
 
 async fn tunnel(from: &Member, to: &Member, far: Far) -> Tunnel {
     let call = Outbound::new(method::JOBS_ENGINE_CONNECT, far);
@@ -19,9 +19,9 @@ async fn tunnel(from: &Member, to: &Member, far: Far) -> Tunnel {
 
 #[tokio::test]
 async fn bytes_go_both_ways_and_one_end_leaves_the_other_way_open() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let sent: Vec<u8> = (0..6_000_000_u32).map(|i| u8::try_from(i % 251).unwrap()).collect();
     let (mut read, mut write) = split(tunnel(&gateway, &press, Far::Echoes).await);
     let mut got = Vec::new();
@@ -39,9 +39,9 @@ async fn bytes_go_both_ways_and_one_end_leaves_the_other_way_open() {
 
 #[tokio::test]
 async fn gossip_arrives_when_the_only_connection_is_that_of_a_tunnel() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let mut gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let mut gateway = cluster.member("gateway");
     let _open = tunnel(&gateway, &press, Far::Echoes).await;
     press.mesh.send_gossip(gateway.destination(), Bytes::from_static(b"news"));
     gateway.sees(&Seen::Gossip(press.identity.node(), Bytes::from_static(b"news"))).await;
@@ -51,9 +51,9 @@ async fn gossip_arrives_when_the_only_connection_is_that_of_a_tunnel() {
 async fn a_peer_that_does_not_read_makes_the_writer_wait_and_delays_no_call() {
     /// The stream's window: what the peer's side takes unread.
     const AHEAD_MAX: usize = 4 << 20;
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut tunnel = tunnel(&gateway, &press, Far::Waits).await;
     let mut written = 0;
     loop {
@@ -74,9 +74,9 @@ async fn a_peer_that_does_not_read_makes_the_writer_wait_and_delays_no_call() {
 
 #[tokio::test]
 async fn a_tunnel_that_is_dropped_on_either_side_breaks_on_the_other() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut kept = tunnel(&gateway, &press, Far::GoesAway).await;
     kept.write_all(b"!").await.unwrap();
     let broken = timeout(PATIENCE, kept.read(&mut [0; 8])).await.expect("the end comes");
@@ -90,9 +90,9 @@ async fn a_tunnel_that_is_dropped_on_either_side_breaks_on_the_other() {
 
 #[tokio::test]
 async fn a_tunnel_whose_peer_vanishes_breaks() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let mut tunnel = tunnel(&gateway, &press, Far::Waits).await;
     press.mesh.shutdown().await;
     let broken = timeout(PATIENCE, tunnel.read(&mut [0; 8])).await.expect("the end comes");
@@ -102,10 +102,10 @@ async fn a_tunnel_whose_peer_vanishes_breaks() {
 
 #[tokio::test]
 async fn who_may_not_or_cannot_open_a_tunnel_is_told_what_to_do() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
-    let client = floor.caller(Role::Client, "plc");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
+    let client = cluster.caller(Role::Client, "plc");
     for (from, method, code, words) in [
         (&client, method::JOBS_ENGINE_CONNECT, FaultCode::PermissionDenied, "lineside certs roles"),
         // As a member of an earlier release answers.
@@ -119,9 +119,9 @@ async fn who_may_not_or_cannot_open_a_tunnel_is_told_what_to_do() {
 
 #[tokio::test]
 async fn a_stream_with_other_calls_becomes_no_tunnel() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let cluster = TestCluster::new();
+    let press = cluster.member("press");
+    let gateway = cluster.member("gateway");
     let open = gateway.mesh.call(press.destination(), hold());
     let refused = async {
         press.held.until_one().await;

@@ -17,12 +17,12 @@ use lineside_certs::{
 use lineside_mesh::{ALPN, CloseCode, Enrolment, JOIN_ALPN, JoinError, join};
 use lineside_wire::{
     Empty, Enrolled, Fault, FaultCode, Greeting, JoinParams, NodeId, PROTOCOL_VERSION, RenewExpiredParams,
-    Role, method,
+    Role, method, wall_clock,
 };
-use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::time::timeout;
 
-use super::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, raw_request};
+use super::test_cluster::{Member, PATIENCE, Raw, TestCluster, close_code, end_of, raw_request};
 
 /// Admits joiners as the authority says, and counts their requests.
 struct AuthorityEnrolment {
@@ -33,7 +33,7 @@ struct AuthorityEnrolment {
 
 impl Enrolment for AuthorityEnrolment {
     fn certificates(&self) -> JoinCertificates {
-        self.authority.join_certificates(self.node, SystemTime::now()).unwrap()
+        self.authority.join_certificates(self.node, wall_clock()).unwrap()
     }
 
     fn join(
@@ -43,7 +43,7 @@ impl Enrolment for AuthorityEnrolment {
         remote: SocketAddr,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
         self.requests.fetch_add(1, SeqCst);
-        let answer = self.authority.join(&params, &exporter, &remote.to_string(), SystemTime::now());
+        let answer = self.authority.join(&params, &exporter, &remote.to_string(), wall_clock());
         let answer = answer.map_err(|refusal| match refusal {
             JoinRefusal::Unknown | JoinRefusal::Expired | JoinRefusal::Used | JoinRefusal::OtherRole(_) => {
                 Fault::new(FaultCode::PermissionDenied, "the token is not accepted")
@@ -61,7 +61,7 @@ impl Enrolment for AuthorityEnrolment {
         remote: SocketAddr,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
         self.requests.fetch_add(1, SeqCst);
-        let now = SystemTime::now();
+        let now = wall_clock();
         let answer = self.authority.renew_expired(&params, &exporter, &remote.to_string(), now);
         let answer = answer.map_err(|refusal| Fault::new(FaultCode::PermissionDenied, refusal.to_string()));
         async move { answer }.boxed()
@@ -70,20 +70,20 @@ impl Enrolment for AuthorityEnrolment {
 
 /// A floor whose first member has the authority's key.
 struct TestCa {
-    floor: Floor,
+    fixture: TestCluster,
     member: Member,
     enrolment: Arc<AuthorityEnrolment>,
 }
 
 impl TestCa {
     fn open() -> Self {
-        let floor = Floor::new();
-        let member = floor.member("ca");
-        let authority = Arc::clone(&floor.authority);
+        let fixture = TestCluster::new();
+        let member = fixture.member("ca");
+        let authority = Arc::clone(&fixture.authority);
         let node = member.node();
         let enrolment = Arc::new(AuthorityEnrolment { authority, node, requests: AtomicUsize::new(0) });
         member.mesh.set_enrolment(Some(Arc::clone(&enrolment) as Arc<dyn Enrolment>));
-        Self { floor, member, enrolment }
+        Self { fixture, member, enrolment }
     }
 
     fn address(&self) -> SocketAddr {
@@ -91,12 +91,12 @@ impl TestCa {
     }
 
     fn token(&self, role: Role) -> Token {
-        self.token_made(role, SystemTime::now())
+        self.token_made(role, wall_clock())
     }
 
     fn token_made(&self, role: Role, at: SystemTime) -> Token {
         let order = TokenOrder { role, name: None, lifetime: Duration::from_secs(900) };
-        self.floor.authority.create_token(&order, at).unwrap().at(vec![self.address().to_string()])
+        self.fixture.authority.create_token(&order, at).unwrap().at(vec![self.address().to_string()])
     }
 
     async fn join(
@@ -148,7 +148,7 @@ async fn a_machine_with_a_token_becomes_a_member() {
     press.ping(&ca.member).await;
     ca.member.ping(&press).await;
     // Those who have a certificate come in as ever, before and after.
-    ca.floor.member("weld").ping(&ca.member).await;
+    ca.fixture.member("weld").ping(&ca.member).await;
     // An answer that was lost can be had again, for the same key.
     let again = ca.join(&token, Role::Node, &request).await.unwrap();
     assert_eq!(again.certificates, enrolled.certificates);
@@ -160,7 +160,7 @@ async fn tokens_that_are_no_good_are_refused_with_one_and_the_same_text() {
     let request = CertificateRequest::new();
     let used = ca.token(Role::Node);
     ca.join(&used, Role::Node, &request).await.unwrap();
-    let expired = ca.token_made(Role::Node, SystemTime::now() - Duration::from_secs(3600));
+    let expired = ca.token_made(Role::Node, wall_clock() - Duration::from_secs(3600));
     let other_role = ca.token(Role::Client);
     let changed = {
         // The secret is the last part in front of the address; its first character has six bits that all count.
@@ -194,7 +194,7 @@ async fn a_joiner_at_another_clusters_member_leaves_before_it_has_sent_anything(
         join(theirs.address(), &token, Role::Node, "press", &CertificateRequest::new()).await.unwrap_err();
     let JoinError::WrongAuthority { expected, found, .. } = &refused else { panic!("{refused:?}") };
     assert_eq!(expected.0, *token.authority());
-    assert_eq!(found.unwrap().0, theirs.floor.authority.fingerprint());
+    assert_eq!(found.unwrap().0, theirs.fixture.authority.fingerprint());
     let text = refused.to_string();
     assert!(text.contains(&expected.to_string()) && text.contains(&found.unwrap().to_string()), "{text}");
     assert!(refused.leaves_token() && text.contains("can still be used"), "{text}");
@@ -222,7 +222,7 @@ async fn a_proof_that_is_relayed_to_another_connection_is_worth_nothing() {
 async fn only_a_member_with_the_authoritys_key_lets_anybody_join() {
     let ca = TestCa::open();
     let token = ca.token(Role::Node);
-    let press = ca.floor.member("press");
+    let press = ca.fixture.member("press");
     let address = press.mesh.local_addr();
     let refused = join(address, &token, Role::Node, "weld", &CertificateRequest::new()).await.unwrap_err();
     assert!(matches!(refused, JoinError::NotAHolder { .. }) && refused.leaves_token(), "{refused:?}");
@@ -244,9 +244,9 @@ async fn where_nobody_listens_the_token_is_as_good_as_before() {
 }
 
 /// Settings of somebody who trusts the cluster and has no certificate.
-fn without_certificate(floor: &Floor) -> Arc<rustls::ClientConfig> {
+fn without_certificate(fixture: &TestCluster) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    let pem = floor.trust().authorities_pem();
+    let pem = fixture.trust().authorities_pem();
     roots.add(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
     let mut tls = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -261,10 +261,10 @@ fn without_certificate(floor: &Floor) -> Arc<rustls::ClientConfig> {
 async fn a_stranger_among_members_is_sent_away_and_served_nothing() {
     let ca = TestCa::open();
     let raw = Raw::new();
-    let press = ca.floor.member("press");
-    let connection = raw.dial_member(without_certificate(&ca.floor), &ca.member).await.unwrap();
+    let press = ca.fixture.member("press");
+    let connection = raw.dial_member(without_certificate(&ca.fixture), &ca.member).await.unwrap();
     // It may write what it likes; nobody reads.
-    let cluster = ca.floor.authority.cluster();
+    let cluster = ca.fixture.authority.cluster();
     let greeting = Greeting { protocol: PROTOCOL_VERSION, cluster, member: None, clock_ms: 0 };
     if let Ok((mut send, mut recv)) = connection.open_bi().await {
         let _it_may_be_over = send.write_all(&raw_request(method::HELLO, &greeting)).await;
@@ -273,7 +273,7 @@ async fn a_stranger_among_members_is_sent_away_and_served_nothing() {
     }
     assert_eq!(close_code(&end_of(&connection).await), CloseCode::NoCertificate as u64);
     // Where nobody can join, TLS says the same.
-    let end = match raw.dial_member(without_certificate(&ca.floor), &press).await {
+    let end = match raw.dial_member(without_certificate(&ca.fixture), &press).await {
         Ok(connection) => end_of(&connection).await,
         Err(error) => error,
     };
@@ -309,7 +309,7 @@ async fn the_sixth_try_of_a_minute_waits() {
     assert!(late.leaves_token());
     assert_eq!(ca.requests(), 5);
     // Members are not strangers.
-    ca.floor.member("press").ping(&ca.member).await;
+    ca.fixture.member("press").ping(&ca.member).await;
 }
 
 #[tokio::test]
@@ -369,5 +369,5 @@ async fn silent_joiners_lose_their_places_and_too_many_are_sent_away() {
     let others = [CloseCode::TooManyConnections as u64, CloseCode::NoHello as u64];
     assert!(codes.iter().all(|code| others.contains(code)), "{codes:?}");
     assert_eq!(ca.requests(), 0);
-    ca.floor.member("press").ping(&ca.member).await;
+    ca.fixture.member("press").ping(&ca.member).await;
 }

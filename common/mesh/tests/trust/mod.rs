@@ -1,5 +1,5 @@
 //! Who may come in and who may stay, over loopback with real certificates and a real authority.
 
-mod floor;
 mod joining;
 mod standing;
+mod test_cluster;

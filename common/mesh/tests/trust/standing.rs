@@ -10,7 +10,7 @@ use std::{
 
 use lineside_certs::{Clock, Credentials, Lifetimes, Refusal, Subject, client_config};
 use lineside_mesh::{ALPN, CallFailure, CloseCode, DialError, Refuser, testing::Seen};
-use lineside_wire::{Empty, Greeting, PROTOCOL_VERSION, Role, method};
+use lineside_wire::{Empty, Greeting, PROTOCOL_VERSION, Role, method, wall_clock};
 use rustls::{
     NamedGroup,
     client::{ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue},
@@ -18,17 +18,17 @@ use rustls::{
 };
 use tokio::time::timeout;
 
-use super::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, hold, ping, raw_request};
+use super::test_cluster::{Member, PATIENCE, Raw, TestCluster, close_code, end_of, hold, ping, raw_request};
 
 /// How long a revocation may take from one member's knowing of it to the end of the connection.
 const SOON: Duration = Duration::from_secs(1);
 
 #[tokio::test]
 async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
-    let floor = Floor::new();
-    let mut press = floor.member("press");
-    let mut gateway = floor.member("gateway");
-    let mut weld = floor.member("weld");
+    let fixture = TestCluster::new();
+    let mut press = fixture.member("press");
+    let mut gateway = fixture.member("gateway");
+    let mut weld = fixture.member("weld");
     weld.ping(&press).await;
     gateway.ping(&weld).await;
     let press_id = press.node();
@@ -37,8 +37,8 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
     press.sees(&Seen::Met(weld_id)).await;
     weld.sees(&Seen::Met(gateway_id)).await;
 
-    floor.revoke(weld_id);
-    floor.publish(&[&press, &gateway]);
+    fixture.revoke(weld_id);
+    fixture.publish(&[&press, &gateway]);
     let closed = async {
         press.sees(&Seen::Lost(weld_id)).await;
         gateway.sees(&Seen::Lost(weld_id)).await;
@@ -74,9 +74,9 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
 
 #[tokio::test]
 async fn a_revoked_peer_that_has_not_said_hello_is_closed_as_well() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let plc = floor.identity(Role::Client, "plc");
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let plc = fixture.identity(Role::Client, "plc");
     let raw = Raw::new();
     let connection = raw.dial_member(client_config(&plc, &[ALPN]).unwrap(), &press).await.unwrap();
     // The press has taken the connection once it refuses to answer anything but a hello.
@@ -84,22 +84,22 @@ async fn a_revoked_peer_that_has_not_said_hello_is_closed_as_well() {
     send.write_all(&raw_request(method::PING, &Empty {})).await.unwrap();
     send.finish().unwrap();
     timeout(PATIENCE, recv.read_to_end(1 << 16)).await.expect("an answer comes").unwrap();
-    floor.revoke(plc.node());
-    floor.publish(&[&press]);
+    fixture.revoke(plc.node());
+    fixture.publish(&[&press]);
     let end = timeout(SOON, connection.closed()).await.expect("the connection ends within a second");
     assert_eq!(close_code(&end), CloseCode::Revoked as u64);
 }
 
 #[tokio::test]
 async fn a_revoked_node_is_refused_with_a_certificate_that_nobody_revoked() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let weld = floor.member("weld");
-    let copy = floor.copied();
-    floor.revoke(weld.node());
-    floor.publish(&[&press]);
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let weld = fixture.member("weld");
+    let copy = fixture.copied();
+    fixture.revoke(weld.node());
+    fixture.publish(&[&press]);
     // Signed after that, on a second machine with the authority's key that has not heard of it.
-    let again = Member::start(floor.renewed_by(&copy, &weld.credentials.identity()));
+    let again = Member::start(fixture.renewed_by(&copy, &weld.credentials.identity()));
     let back = again.mesh.greet(press.mesh.local_addr(), None).await.unwrap_err();
     let is_revoked =
         |error: &DialError| matches!(error, DialError::Refused { refusal: Refusal::Revoked, .. });
@@ -138,9 +138,9 @@ impl ClientSessionStore for CountingStore {
 
 #[tokio::test]
 async fn there_is_no_saved_session_by_which_a_revoked_client_could_come_back() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let plc = floor.identity(Role::Client, "plc");
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let plc = fixture.identity(Role::Client, "plc");
     let saved = Arc::new(CountingStore {
         inner: rustls::client::ClientSessionMemoryCache::new(32),
         tickets: AtomicUsize::new(0),
@@ -161,8 +161,8 @@ async fn there_is_no_saved_session_by_which_a_revoked_client_could_come_back() {
     assert_eq!(saved.tickets.load(SeqCst), 0);
     connection.close(0_u8.into(), b"");
 
-    floor.revoke(plc.node());
-    floor.publish(&[&press]);
+    fixture.revoke(plc.node());
+    fixture.publish(&[&press]);
     let again = raw.dial_member(tls, &press).await;
     let end = match again {
         // The refusal comes late: the client's side of the handshake is done before its certificate is looked at.
@@ -174,16 +174,16 @@ async fn there_is_no_saved_session_by_which_a_revoked_client_could_come_back() {
 
 #[tokio::test]
 async fn certificates_renewed_under_a_hundred_open_calls_lose_none() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let gateway = floor.member("gateway");
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let gateway = fixture.member("gateway");
     let before = gateway.ping(&press).await;
     let calls =
         futures_util::future::join_all((0..100).map(|_| gateway.mesh.call(press.destination(), hold())));
     let renew = async {
         press.held.until(100).await;
         for member in [&press, &gateway] {
-            member.credentials.replace(floor.renewed(&member.credentials.identity()));
+            member.credentials.replace(fixture.renewed(&member.credentials.identity()));
         }
         assert_eq!(gateway.ping(&press).await, before, "the connection stays");
         press.held.answer();
@@ -193,7 +193,7 @@ async fn certificates_renewed_under_a_hundred_open_calls_lose_none() {
         answer.unwrap();
     }
     // Who comes now sees the new one, and shows its own new one.
-    let weld = floor.member("weld");
+    let weld = fixture.member("weld");
     let met = weld.mesh.greet(press.mesh.local_addr(), None).await.unwrap();
     assert_eq!(met.identity.serial, press.credentials.identity().holder().serial);
     assert_eq!(gateway.ping(&weld).await, gateway.credentials.identity().holder().serial);
@@ -202,17 +202,17 @@ async fn certificates_renewed_under_a_hundred_open_calls_lose_none() {
 
 #[tokio::test]
 async fn a_member_of_the_next_generation_is_taken_by_one_that_has_not_heard_of_it() {
-    let floor = Floor::new();
-    let old = floor.member("old");
-    let other = floor.member("other");
-    floor.authority.rotation_start(SystemTime::now()).unwrap();
-    let new = floor.member("new");
+    let fixture = TestCluster::new();
+    let old = fixture.member("old");
+    let other = fixture.member("other");
+    fixture.authority.rotation_start(wall_clock()).unwrap();
+    let new = fixture.member("new");
     assert_eq!(new.credentials.identity().holder().generation, 2);
     assert_eq!(old.credentials.identity().trust().issuing(), 1);
     // Both ways, and with one that knows both generations.
     old.ping(&new).await;
     new.ping(&other).await;
-    floor.publish(&[&old]);
+    fixture.publish(&[&old]);
     assert_eq!(old.credentials.identity().trust().issuing(), 2);
     old.ping(&new).await;
     old.ping(&other).await;
@@ -220,16 +220,16 @@ async fn a_member_of_the_next_generation_is_taken_by_one_that_has_not_heard_of_i
 
 #[tokio::test]
 async fn when_a_rotation_ends_connections_of_the_old_generation_end_with_it() {
-    let floor = Floor::new();
-    let press = floor.member("press");
-    let mut weld = floor.member("weld");
+    let fixture = TestCluster::new();
+    let press = fixture.member("press");
+    let mut weld = fixture.member("weld");
     weld.ping(&press).await;
-    floor.authority.rotation_start(SystemTime::now()).unwrap();
-    floor.publish(&[&press]);
+    fixture.authority.rotation_start(wall_clock()).unwrap();
+    fixture.publish(&[&press]);
     weld.ping(&press).await;
-    press.credentials.replace(floor.renewed(&press.credentials.identity()));
-    floor.authority.rotation_finish(SystemTime::now()).unwrap();
-    floor.publish(&[&press]);
+    press.credentials.replace(fixture.renewed(&press.credentials.identity()));
+    fixture.authority.rotation_finish(wall_clock()).unwrap();
+    fixture.publish(&[&press]);
     timeout(SOON, weld.sees(&Seen::Lost(press.node()))).await.expect("it ends within a second");
     let back = press.mesh.greet(weld.mesh.local_addr(), None).await.unwrap_err();
     assert!(matches!(back, DialError::Refused { by: Refuser::Us, .. }), "{back:?}");
@@ -237,32 +237,32 @@ async fn when_a_rotation_ends_connections_of_the_old_generation_end_with_it() {
 
 #[tokio::test]
 async fn who_came_in_by_a_stolen_authority_leaves_with_it_whatever_it_calls_the_next_one() {
-    let floor = Floor::new();
-    let stolen = floor.copied();
-    let press = floor.member("press");
+    let fixture = TestCluster::new();
+    let stolen = fixture.copied();
+    let press = fixture.member("press");
     // The thief names one of his own as the true one will be named, and the stolen one vouches for it.
-    stolen.rotation_start(SystemTime::now()).unwrap();
-    let mut thief = Member::start(floor.issue(&stolen, &Subject::new(Role::Node, "thief")));
+    stolen.rotation_start(wall_clock()).unwrap();
+    let mut thief = Member::start(fixture.issue(&stolen, &Subject::new(Role::Node, "thief")));
     assert_eq!(thief.credentials.identity().holder().generation, 2);
     thief.ping(&press).await;
-    floor.authority.rotation_start(SystemTime::now()).unwrap();
-    floor.publish(&[&press]);
-    floor.authority.rotation_finish(SystemTime::now()).unwrap();
-    floor.publish(&[&press]);
+    fixture.authority.rotation_start(wall_clock()).unwrap();
+    fixture.publish(&[&press]);
+    fixture.authority.rotation_finish(wall_clock()).unwrap();
+    fixture.publish(&[&press]);
     timeout(SOON, thief.sees(&Seen::Lost(press.node()))).await.expect("it ends within a second");
 }
 
 #[tokio::test]
 async fn a_board_that_woke_up_in_1970_meets_the_others_by_the_time_that_it_kept() {
-    let floor = Floor::new();
-    let gateway = floor.member("gateway");
-    let identity = floor.identity(Role::Node, "press");
-    Clock::system().keep(floor.home.path(), identity.not_after()).unwrap();
-    let clock = Clock::reading(|| SystemTime::UNIX_EPOCH).not_before_kept_in(floor.home.path());
+    let fixture = TestCluster::new();
+    let gateway = fixture.member("gateway");
+    let identity = fixture.identity(Role::Node, "press");
+    Clock::system().keep(fixture.home.path(), identity.not_after()).unwrap();
+    let clock = Clock::reading(|| SystemTime::UNIX_EPOCH).not_before_kept_in(fixture.home.path());
     let press = Member::start_with(Credentials::new(identity, clock), Member::config());
     press.ping(&gateway).await;
     gateway.ping(&press).await;
-    let weld = floor.member("weld");
+    let weld = fixture.member("weld");
     weld.ping(&press).await;
 }
 
@@ -270,11 +270,11 @@ async fn a_board_that_woke_up_in_1970_meets_the_others_by_the_time_that_it_kept(
 async fn a_connection_ends_with_its_certificates_and_calls_go_over_a_fresh_one() {
     let short = Duration::from_secs(4);
     let lifetimes = Lifetimes { member: short, ..Lifetimes::default() };
-    let floor = Floor::with_lifetimes(lifetimes);
+    let fixture = TestCluster::with_lifetimes(lifetimes);
     let start = |name| {
         let mut config = Member::config();
         config.timing.expired_grace = Duration::from_millis(500);
-        Member::start_with(Credentials::new(floor.identity(Role::Node, name), Clock::system()), config)
+        Member::start_with(Credentials::new(fixture.identity(Role::Node, name), Clock::system()), config)
     };
     let press = start("press");
     let mut gateway = start("gateway");
@@ -283,9 +283,9 @@ async fn a_connection_ends_with_its_certificates_and_calls_go_over_a_fresh_one()
     let meanwhile = async {
         press.held.until(1).await;
         // Renewed in time, for a fortnight; the connection goes on until the end of the first certificates is near.
-        let longer = floor.copied();
+        let longer = fixture.copied();
         for member in [&press, &gateway] {
-            member.credentials.replace(floor.renewed_by(&longer, &member.credentials.identity()));
+            member.credentials.replace(fixture.renewed_by(&longer, &member.credentials.identity()));
         }
         assert_eq!(gateway.ping(&press).await, before);
         let fresh = async {
@@ -305,14 +305,15 @@ async fn a_connection_ends_with_its_certificates_and_calls_go_over_a_fresh_one()
 
 #[tokio::test]
 async fn who_shows_a_certificate_that_has_ended_hears_why() {
-    let floor = Floor::with_lifetimes(Lifetimes { client: Duration::from_secs(1), ..Lifetimes::default() });
-    let press = floor.member("press");
-    let plc = floor.identity(Role::Client, "plc");
+    let fixture =
+        TestCluster::with_lifetimes(Lifetimes { client: Duration::from_secs(1), ..Lifetimes::default() });
+    let press = fixture.member("press");
+    let plc = fixture.identity(Role::Client, "plc");
     let config = lineside_mesh::MeshConfig::dialling();
     let plc = Member::start_with(Credentials::new(plc, Clock::system()), config);
     // TLS counts whole seconds, and the last one still holds.
     let over = async {
-        while SystemTime::now() <= plc.credentials.identity().not_after() + Duration::from_secs(1) {
+        while wall_clock() <= plc.credentials.identity().not_after() + Duration::from_secs(1) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };

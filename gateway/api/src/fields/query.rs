@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use lineside_gateway_core::{
+    endpoints::{Endpoint, OllamaAction, Route},
     errors::invalid,
     inference::{Field, IgnoredFields, MESSAGES_FIELDS, SHARED_FIELDS, Treatment, check_members},
-    route::{Endpoint, OllamaAction, Route, query_pairs},
+    transport::query::query_pairs,
 };
 use lineside_wire::Fault;
 

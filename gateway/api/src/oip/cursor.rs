@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use lineside_gateway_core::bounded::Text;
+use lineside_gateway_core::json::bounded::Text;
 use lineside_wire::{Fault, RANK_MAX};
 use serde::Deserialize;
 use serde_json::de::SliceRead;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lineside_client::InferReply;
-use lineside_gateway_core::bounded::Object;
+use lineside_gateway_core::json::bounded::Object;
 use lineside_wire::{
     Fault, InferParams, ModelInfo, ModelVersion, Parameters, PayloadBuilder, RANK_MAX, Shape, Tensor,
     TensorHeader, TensorSpec,

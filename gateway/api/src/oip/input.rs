@@ -6,8 +6,8 @@ use base64::{
 };
 use bytes::Bytes;
 use lineside_gateway_core::{
-    bounded::{List, Named, Text},
-    shared_memory::{Access, Place},
+    json::bounded::{List, Named, Text},
+    transport::shared_memory::{Access, Place},
 };
 use lineside_wire::{
     Datatype, Fault, FaultCode, Limits, PayloadBuilder, RANK_MAX, Shape, TENSORS_MAX, TensorHeader,

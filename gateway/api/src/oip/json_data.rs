@@ -5,7 +5,7 @@
 
 use std::num::NonZeroUsize;
 
-use lineside_gateway_core::bounded::Text;
+use lineside_gateway_core::json::bounded::Text;
 use lineside_wire::{Datatype, RANK_MAX};
 
 use super::{excerpt, number};

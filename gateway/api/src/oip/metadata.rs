@@ -1,11 +1,9 @@
 //! What the server and its models say of themselves.
 
-use lineside_gateway_core::models::not_ready;
+use lineside_gateway_core::cluster::models::not_ready;
 use lineside_wire::{Fault, ModelInfo, ModelState, ModelVersion, TensorSpec};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::schema_refs;
 
 /// The extensions of the protocol that are served, by Triton's names.
 pub const EXTENSIONS: &[&str] = &[
@@ -47,9 +45,7 @@ pub struct ModelMetadata<'a> {
     pub versions: Vec<ModelVersion>,
     #[schemars(extend("enum" = ["onnx_onnxv1", "lineside_pipeline", "lineside_wasm"]))]
     pub platform: &'static str,
-    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
     pub inputs: &'a [TensorSpec],
-    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
     pub outputs: &'a [TensorSpec],
 }
 
@@ -101,7 +97,7 @@ impl<'a> ModelReady<'a> {
 
 #[cfg(test)]
 mod tests {
-    use lineside_gateway_core::models::{find, takes_requests};
+    use lineside_gateway_core::cluster::models::{find, takes_requests};
     use lineside_wire::{EngineInfo, VersionPolicy};
 
     use super::*;

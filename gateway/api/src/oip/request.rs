@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use lineside_gateway_core::{
-    bounded::{List, Named, Object},
-    headers::AFFINITY_BYTES_MAX,
     inference::{FIELDS_MAX, IgnoredFields, TensorRequest, check_members},
-    shared_memory::{Access, Destination, Place},
+    json::bounded::{List, Named, Object},
+    transport::{
+        headers::AFFINITY_BYTES_MAX,
+        shared_memory::{Access, Destination, Place},
+    },
 };
 use lineside_wire::{
     Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters, PayloadBuilder, TENSORS_MAX,

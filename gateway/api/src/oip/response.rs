@@ -82,7 +82,6 @@ impl<'a> InferResponse<'a> {
 struct Output<'a> {
     /// The model's name for it.
     name: &'a str,
-    #[schemars(with = "schema_refs::Datatype")]
     datatype: Datatype,
     #[schemars(with = "schema_refs::Shape")]
     shape: &'a [u64],

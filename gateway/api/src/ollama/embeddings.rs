@@ -6,7 +6,7 @@ use lineside_gateway_core::{
     errors::{Rejection, invalid},
     inference::Field,
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::response::HttpResponse,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,11 +6,11 @@ use futures_util::stream;
 use http::StatusCode;
 use lineside_gateway_core::{
     errors::Rejection,
+    gateway::shared::Shared,
     inference::{FinishedGeneration, Generation, GenerationRequest},
-    lenient,
+    json::lenient,
     request_context::RequestContext,
-    response::HttpResponse,
-    shared::Shared,
+    transport::response::HttpResponse,
 };
 use lineside_wire::GeneratedEnd;
 use tokio::time::Instant;

@@ -13,8 +13,8 @@ use std::borrow::Cow;
 
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
-    auth::Permission, errors::Rejection, request_context::RequestContext, response::HttpResponse,
-    route::OllamaAction,
+    admission::auth::Permission, endpoints::OllamaAction, errors::Rejection, request_context::RequestContext,
+    transport::response::HttpResponse,
 };
 
 pub use embeddings::{Embedding, Embeddings};
@@ -58,7 +58,7 @@ pub fn answer<'a>(
 /// It is none.
 fn read<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, lineside_wire::Fault> {
     serde_json::from_slice(body).map_err(|error| {
-        lineside_gateway_core::encoding::or_encoding(
+        lineside_gateway_core::json::encoding::or_encoding(
             body,
             lineside_gateway_core::errors::invalid(format!("invalid request body: {error}")),
         )

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
+    admission::auth::Permission,
+    cluster::models,
     errors::{Rejection, invalid},
     inference::split_tag,
-    models,
     request_context::RequestContext,
-    response::HttpResponse,
-    rfc3339,
+    time,
+    transport::response::HttpResponse,
 };
 use lineside_wire::{ModelInfo, ModelState, Task};
 use schemars::JsonSchema;
@@ -125,7 +125,7 @@ fn capabilities(model: &ModelInfo) -> Vec<&'static str> {
 }
 
 fn modified_at() -> String {
-    rfc3339::text(openai::since() * 1000)
+    time::text(openai::since() * 1000)
 }
 
 /// Lists the models that take requests, or of those only the loaded ones.

@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use lineside_gateway_core::{
-    bounded::{List, Object},
     errors::invalid,
     inference::{FIELDS_MAX, GenerationOptions, IgnoredFields, Prompt, Stops, check_fields, effort_of_word},
-    lenient,
+    json::{
+        bounded::{List, Object},
+        lenient,
+    },
 };
 use lineside_wire::{Fault, TextModel};
 use serde::Deserialize;

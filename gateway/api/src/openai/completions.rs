@@ -15,17 +15,15 @@ use futures_util::{
 };
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
-    encoding,
+    admission::auth::Permission,
+    cluster::models::nodes_of,
     errors::{PromptField, Rejection},
-    inference::GenerationRequest,
-    inference::split_tag,
-    lenient::repair_surrogates,
-    models::nodes_of,
+    inference::{GenerationRequest, split_tag},
+    json::{encoding, lenient::repair_surrogates},
     request_context::RequestContext,
-    response::{HttpResponse, event},
+    transport::response::{HttpResponse, event},
 };
-use lineside_wire::{Fault, GeneratedItem};
+use lineside_wire::{Fault, GeneratedItem, wall_clock};
 use serde::Deserialize;
 
 use super::errors::{error_body, naming_prompt};
@@ -88,7 +86,7 @@ async fn answer(
     let at_once = model.capabilities.rows.max(1) as usize * nodes_of(&*gateway.cluster, &model.name);
     let count = u32::try_from(requests.len()).unwrap_or(u32::MAX);
     let turns = Turns::new(inference.generations(&model.name, count)?, at_once);
-    let head = Head::new(parsed.form, name.unwrap_or(model.name.as_str()));
+    let head = Head::new(parsed.form, name.unwrap_or(model.name.as_str()), wall_clock());
     let is_stream = common.stream == Some(true);
     let has_usage = common.stream_options.is_some_and(|options| options.include_usage == Some(true));
     // What is sent to the nodes are copies of their own.

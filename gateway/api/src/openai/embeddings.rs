@@ -6,15 +6,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
-    body::Reservation,
-    encoding,
+    dispatch::InferenceError,
     errors::{Rejection, invalid},
     inference::{
-        Field, IgnoredFields, Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute,
-        check_fields, split_tag,
+        Field, IgnoredFields, Inference, TaskBody, TaskInput, TaskResponse, TaskRoute, check_fields,
+        split_tag,
     },
+    json::encoding,
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::{body::Reservation, response::HttpResponse},
     worker_pool,
 };
 use lineside_wire::{Datatype, Fault, FaultCode, Parameter, Parameters, Task};

@@ -1,6 +1,6 @@
 //! The `input` of an embeddings request: texts or tokens, one or many, into the elements of a BYTES tensor. Pure.
 
-use lineside_gateway_core::{bounded::List, errors::invalid};
+use lineside_gateway_core::{errors::invalid, json::bounded::List};
 use lineside_wire::{Fault, Task, bytes_tensor};
 use serde::de::DeserializeOwned;
 

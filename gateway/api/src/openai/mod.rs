@@ -8,18 +8,14 @@ mod errors;
 mod input;
 mod responses;
 
-use std::{
-    collections::BTreeSet,
-    sync::OnceLock,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, sync::OnceLock, time::UNIX_EPOCH};
 
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission, errors::Rejection, inference::split_tag, models, request_context::RequestContext,
-    response::HttpResponse,
+    admission::auth::Permission, cluster::models, errors::Rejection, inference::split_tag,
+    request_context::RequestContext, transport::response::HttpResponse,
 };
-use lineside_wire::ModelInfo;
+use lineside_wire::{ModelInfo, wall_clock};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -96,7 +92,7 @@ pub(crate) fn context_length(model: &ModelInfo) -> Option<u32> {
 /// model was made, nobody here knows.
 pub fn since() -> u64 {
     static SINCE: OnceLock<u64> = OnceLock::new();
-    *SINCE.get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+    *SINCE.get_or_init(|| wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
 /// `GET /v1/models`: those that the caller may see, each once.

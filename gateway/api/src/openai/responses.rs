@@ -14,20 +14,19 @@ mod request;
 mod tests;
 mod tools;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
-    encoding,
+    admission::auth::Permission,
     errors::{PromptField, Rejection},
-    headers::new_request_id,
     inference::{Generation, GenerationRequest, split_tag},
-    lenient::repair_surrogates,
+    json::{encoding, lenient::repair_surrogates},
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::{headers::new_request_id, response::HttpResponse},
 };
+use lineside_wire::wall_clock;
 use tokio::time::Instant;
 
 use super::errors::naming_prompt;
@@ -104,5 +103,5 @@ async fn next_events(running: Running) -> Option<(Vec<u8>, Running)> {
 
 /// Seconds since 1970.
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

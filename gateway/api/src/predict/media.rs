@@ -1,7 +1,8 @@
 //! Checks a body against what its model takes, so that the wrong file need not travel to a node to be rejected. Pure.
 
 use http::StatusCode;
-use lineside_gateway_core::{errors::Rejection, models::PredictKind};
+use lineside_gateway_core::errors::Rejection;
+use lineside_wire::{InputMedia, TaskSpec};
 
 /// How a body goes to the node.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,33 +23,39 @@ pub(super) fn essence(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// Checks a body for a model of this kind; `None` is a model that is not loaded yet.
+/// Checks a body for a model with this task; `None` is a model that is not loaded yet.
 ///
 /// # Errors
 /// 415: the model does not take it. 400: it is empty.
 pub(super) fn check<'a>(
-    kind: Option<PredictKind>,
+    spec: Option<&TaskSpec>,
     content_type: &'a str,
     body: &[u8],
 ) -> Result<Media<'a>, Rejection> {
     let media = essence(content_type);
-    let wanted = match kind {
-        Some(PredictKind::Image) => return check_image(&media, body),
+    let (formats, example) = match spec.map(|spec| (spec.media, spec.example)) {
+        Some((InputMedia::Image, _)) => return check_image(&media, body),
         None if media.starts_with("image/") || is_image(body) => return check_image(&media, body),
-        None => "an image, JSON, CSV or plain text",
-        Some(PredictKind::Text) => r#"plain text (text/plain), or JSON such as {"text": "…"}"#,
-        Some(PredictKind::Rerank) => r#"JSON such as {"query": "…", "documents": ["…"]}"#,
-        Some(PredictKind::Table) => r#"CSV (text/csv), or JSON records such as [{"temperature": 71.5}]"#,
+        None => ("an image, JSON, CSV or plain text", ""),
+        Some((InputMedia::Text, example)) => ("plain text (text/plain), or JSON such as ", example),
+        Some((InputMedia::Json, example)) => ("JSON such as ", example),
+        Some((InputMedia::Table, example)) => ("CSV (text/csv), or JSON records such as ", example),
     };
     let content_type = match media.as_str() {
         _ if body.is_empty() => {
-            return Err(Rejection::bad_request(format!("the body is empty: send {wanted}")));
+            return Err(Rejection::bad_request(format!("the body is empty: send {formats}{example}")));
         }
-        _ if is_image(body) => return Err(unsupported(format!("this model takes no images: send {wanted}"))),
+        _ if is_image(body) => {
+            return Err(unsupported(format!("this model takes no images: send {formats}{example}")));
+        }
         media if UNSPECIFIC.contains(&media) || CSV_ALIASES.contains(&media) => None,
         media if media.ends_with("+json") => Some("application/json"),
         media if media == "application/json" || media.starts_with("text/") => Some(content_type),
-        _ => return Err(unsupported(format!("this model does not take this Content-Type: send {wanted}"))),
+        _ => {
+            return Err(unsupported(format!(
+                "this model does not take this Content-Type: send {formats}{example}"
+            )));
+        }
     };
     Ok(Media::Document(content_type))
 }
@@ -95,13 +102,13 @@ mod tests {
 
     const JPEG: &[u8] = b"\xff\xd8\xff\xe0";
 
-    fn checked<'a>(kind: Option<PredictKind>, content_type: &'a str, body: &[u8]) -> Result<Media<'a>, u16> {
+    fn checked<'a>(kind: Option<&TaskSpec>, content_type: &'a str, body: &[u8]) -> Result<Media<'a>, u16> {
         check(kind, content_type, body).map_err(|rejection| rejection.status.as_u16())
     }
 
     #[test]
     fn an_image_model_takes_an_image_unless_the_header_says_something_else() {
-        let kind = Some(PredictKind::Image);
+        let kind = Some(TaskSpec::PREDICT);
         for image in
             ["image/jpeg", "IMAGE/PNG", "application/octet-stream", "application/x-www-form-urlencoded", ""]
         {
@@ -114,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_document_keeps_a_content_type_that_says_something() {
-        let kind = Some(PredictKind::Table);
+        let kind = Some(TaskSpec::TABLE);
         let csv = "text/csv; charset=utf-8";
         assert_eq!(checked(kind, csv, b"a,b"), Ok(Media::Document(Some(csv))));
         assert_eq!(checked(kind, "application/vnd.ms-excel", b"a,b"), Ok(Media::Document(None)));

@@ -3,14 +3,14 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use lineside_gateway_core::{
-    body::Reservation,
+    dispatch::InferenceError,
     errors::{Rejection, invalid},
-    inference::{Field, IgnoredFields, Inference, InferenceError, TaskBody, TaskRoute, check_fields},
-    models::PredictKind,
-    observe::PART_PARAMETER,
+    inference::{Field, IgnoredFields, Inference, TaskBody, TaskRoute, check_fields},
+    telemetry::observe::PART_PARAMETER,
+    transport::body::Reservation,
     worker_pool,
 };
-use lineside_wire::{Fault, Parameter, Parameters};
+use lineside_wire::{Fault, InputMedia, Parameter, Parameters};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -110,14 +110,14 @@ impl PredictRequest {
     /// The model does not take the input, or the call fails.
     pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
         let model = inference.task_model(&self.model, self.version.as_deref(), TaskRoute::Predict)?;
-        let implied = match model.kind {
-            Some(PredictKind::Image) if !self.is_image => {
+        let implied = match model.spec.map(|spec| spec.media) {
+            Some(InputMedia::Image) if !self.is_image => {
                 return Err(
                     invalid("params: this model takes images: give image (base64), not document").into()
                 );
             }
             // A string is the text itself, even if it looks like JSON.
-            Some(PredictKind::Text) => "text/plain",
+            Some(InputMedia::Text) => "text/plain",
             _ => "",
         };
         let content_type = self.content_type.as_deref().unwrap_or(implied);

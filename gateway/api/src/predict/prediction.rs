@@ -4,17 +4,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lineside_gateway_core::{
-    body::Reservation,
-    bounded::{List, Named},
-    encoding,
+    dispatch::InferenceError,
     errors::{Rejection, invalid},
-    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskModel, TaskResponse},
-    models::PredictKind,
-    recent::KeptImage,
-    routing::Source,
+    flight::{Flight, source::Source},
+    gateway::shared::Shared,
+    inference::{Inference, TaskBody, TaskInput, TaskModel, TaskResponse},
+    json::{
+        bounded::{List, Named},
+        encoding,
+    },
+    telemetry::recent::KeptImage,
+    transport::body::Reservation,
     worker_pool,
 };
-use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, Task, bytes_elements};
+use lineside_wire::{
+    Datatype, Fault, InputMedia, ModelVersion, Parameter, Parameters, Task, TaskSpec, bytes_elements,
+    summary::Prediction,
+};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::media::{self, Media};
@@ -29,6 +35,16 @@ pub(super) struct PredictCall {
     /// The body, if it may hold a list of texts.
     texts: Option<Bytes>,
 }
+
+/// The prediction for a station's image.
+pub struct Inspected {
+    pub version: ModelVersion,
+    /// Its JSON is that of `/predict`.
+    pub prediction: Prediction,
+    pub flight: Flight,
+}
+
+const NOT_AN_OBJECT: &str = "its prediction is not the JSON object of this task";
 
 /// What is done with the node's document.
 #[derive(Default)]
@@ -48,7 +64,7 @@ impl PredictCall {
         body: Bytes,
         mut parameters: Parameters,
     ) -> Result<Self, Rejection> {
-        let (name, image) = match media::check(model.kind, content_type, &body)? {
+        let (name, image) = match media::check(model.spec, content_type, &body)? {
             Media::Image => (Task::IMAGE, Some(body.clone())),
             Media::Document(content_type) => {
                 let parameter =
@@ -57,7 +73,8 @@ impl PredictCall {
                 (Task::DOCUMENT, None)
             }
         };
-        let texts = (image.is_none() && model.kind != Some(PredictKind::Table)).then(|| body.clone());
+        let texts = (image.is_none() && model.spec.is_none_or(|spec| spec.media != InputMedia::Table))
+            .then(|| body.clone());
         Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image, texts })
     }
 
@@ -77,21 +94,46 @@ impl PredictCall {
         }
         let shared = Arc::clone(inference.shared());
         let kept = keep_as.zip(image);
-        let kind = model.kind;
+        let spec = model.spec;
         let done = inference.run_task(model, input, room).await?;
         done.encode(0, move |done| {
             let (document, verdicts) = document::<Verdicts>(done)?;
-            if let Some(((id, path), image)) = kept {
-                let answer = String::from_utf8_lossy(document).into_owned();
-                shared.recent.keep(KeptImage { id, path, image, answer }, shared.config().recent as usize);
-            }
+            keep(&shared, kept, document);
             if only_verdict {
-                verdicts.lines().ok_or_else(|| no_verdict(done, kind))
+                verdicts.lines().ok_or_else(|| no_verdict(done, spec))
             } else {
                 Ok(whole(done, document))
             }
         })
         .await
+    }
+
+    /// Runs it for a station, which gets the summary beside the JSON, so that nobody parses that again.
+    pub(super) async fn inspect(
+        self,
+        inference: Inference<'_>,
+        room: Reservation,
+        keep_as: Option<(String, String)>,
+    ) -> Result<Inspected, InferenceError> {
+        let shared = Arc::clone(inference.shared());
+        let mut done = inference.run_task(self.model, self.input, room).await?;
+        let summary = done.summary.take().ok_or_else(|| done.failed(done.broken(NOT_AN_OBJECT)))?;
+        let version = done.version;
+        let body = done.encode(0, move |done| {
+            let document = object(done)?;
+            keep(&shared, keep_as.zip(self.image), document);
+            Ok(whole(done, document))
+        });
+        let TaskBody { bytes, flight, .. } = body.await?;
+        Ok(Inspected { version, prediction: Prediction { json: bytes.into(), summary: *summary }, flight })
+    }
+}
+
+/// Keeps an image among the recent ones, under its request's id and path.
+fn keep(shared: &Shared, kept: Option<((String, String), Bytes)>, document: &[u8]) {
+    if let Some(((id, path), image)) = kept {
+        let answer = String::from_utf8_lossy(document).into_owned();
+        shared.recent.keep(KeptImage { id, path, image, answer }, shared.config().recent as usize);
     }
 }
 
@@ -110,14 +152,20 @@ fn count_texts(json: &[u8]) -> u32 {
 
 /// The node's document, which is known to be a JSON object, and what `T` reads of it.
 pub(crate) fn document<'a, T: Deserialize<'a>>(done: &'a TaskResponse) -> Result<(&'a [u8], T), Fault> {
+    let document = object(done)?;
+    Ok((document, serde_json::from_slice(document).map_err(|_| done.broken(NOT_AN_OBJECT))?))
+}
+
+/// The node's document, which begins like a JSON object.
+fn object(done: &TaskResponse) -> Result<&[u8], Fault> {
     let output = done.output(Task::PREDICTION, Datatype::Bytes)?;
     let elements = bytes_elements(&output.bytes, output.shape.elements()).unwrap_or_default();
     let [document] = elements[..] else {
         return Err(done.broken("it is not one prediction"));
     };
-    let document = document.trim_ascii();
-    let read = serde_json::from_slice(document).ok().filter(|_| document.starts_with(b"{"));
-    Ok((document, read.ok_or_else(|| done.broken("its prediction is not the JSON object of this task"))?))
+    Some(document.trim_ascii())
+        .filter(|document| document.starts_with(b"{"))
+        .ok_or_else(|| done.broken(NOT_AN_OBJECT))
 }
 
 /// What the gateway reads of a prediction.
@@ -143,10 +191,11 @@ impl Verdicts {
     }
 }
 
-fn no_verdict(done: &TaskResponse, kind: Option<PredictKind>) -> Fault {
-    let remedy = match kind {
-        Some(PredictKind::Rerank) => String::new(),
-        Some(kind) => format!("write a section [{}.verdict] into its model.toml, or ", kind.section()),
+fn no_verdict(done: &TaskResponse, spec: Option<&TaskSpec>) -> Fault {
+    let remedy = match spec {
+        // An order is neither good nor bad.
+        Some(spec) if spec == TaskSpec::RERANK => String::new(),
+        Some(spec) => format!("write a section [{}.verdict] into its model.toml, or ", spec.section),
         None => "define one in its model.toml, or ".to_owned(),
     };
     invalid(format!(

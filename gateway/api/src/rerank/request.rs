@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use lineside_gateway_core::{
-    bounded::{List, Named, Object},
-    encoding,
+    endpoints::RerankApi,
     errors::invalid,
     inference::{IgnoredFields, check_members},
-    route::RerankApi,
+    json::{
+        bounded::{List, Named, Object},
+        encoding,
+    },
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize, de::IgnoredAny};

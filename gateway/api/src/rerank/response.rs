@@ -1,7 +1,7 @@
 //! Encodes the node's ranking, and errors, in the format of each API. Pure.
 
 use http::StatusCode;
-use lineside_gateway_core::{errors::Rejection, inference::TaskResponse, route::RerankApi};
+use lineside_gateway_core::{endpoints::RerankApi, errors::Rejection, inference::TaskResponse};
 use lineside_wire::Fault;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

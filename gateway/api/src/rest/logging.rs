@@ -8,8 +8,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use lineside_gateway_core::{
-    auth::Permission, cluster::LogControl, errors::Rejection, request_context::RequestContext,
-    response::HttpResponse,
+    admission::auth::Permission, cluster::LogControl, errors::Rejection, request_context::RequestContext,
+    transport::response::HttpResponse,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
-    route::Target,
+    admission::auth::Permission, cluster::models, endpoints::Target, errors::Rejection,
+    request_context::RequestContext, transport::response::HttpResponse,
 };
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -5,14 +5,16 @@ use std::{borrow::Cow, collections::VecDeque, time::Duration};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
-    body::{self, BodyLimits},
+    admission::auth::Permission,
     cluster::PushOptions,
-    codec,
+    endpoints::Target,
     errors::Rejection,
     request_context::RequestContext,
-    response::HttpResponse,
-    route::Target,
+    transport::{
+        body::{self, BodyLimits},
+        compression,
+        response::HttpResponse,
+    },
 };
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 
@@ -40,7 +42,7 @@ pub fn repository_push<'a>(
         let version = version.map_err(|error| wrong(error.to_string()))?;
         let options = options(ctx.head.uri.query()).map_err(wrong)?;
         let mut attached = attached(ctx.head.uri.query()).map_err(wrong)?;
-        if codec::of_request(&ctx.head.headers)?.is_some() {
+        if compression::of_request(&ctx.head.headers)?.is_some() {
             return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
         }
         let limits = BodyLimits {
@@ -76,7 +78,7 @@ pub fn repository_push<'a>(
         }
         // Whoever may call a pipeline runs its models. Before the push, which would tell whether they exist.
         for model in upload.step_models().await? {
-            ctx.shared().may(ctx.caller, Permission::Push, Some(model.as_str()))?;
+            ctx.shared().auth.may(ctx.caller, Permission::Push, Some(model.as_str()))?;
         }
         Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
     })

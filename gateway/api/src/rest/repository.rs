@@ -3,14 +3,15 @@
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
-    bounded::{Named, Object},
-    cluster::Change,
-    encoding,
+    admission::auth::Permission,
+    cluster::{Change, deadline::in_time},
     errors::{Rejection, excerpt, unknown_model},
+    json::{
+        bounded::{Named, Object},
+        encoding,
+    },
     request_context::RequestContext,
-    response::HttpResponse,
-    shared::in_time,
+    transport::response::HttpResponse,
 };
 use lineside_wire::{
     ChangeParams, ChangeResult, Executed, Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelVersion,
@@ -19,8 +20,6 @@ use lineside_wire::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-
-use crate::schema_refs;
 
 /// Most parameters of a load: more than have a meaning.
 const PARAMETERS_MAX: usize = 16;
@@ -119,7 +118,6 @@ pub fn repository_change<'a>(
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Change")]
 pub struct Done<'a> {
-    #[schemars(with = "Vec<schema_refs::NodeChange>")]
     nodes: &'a [NodeChange],
 }
 

@@ -5,12 +5,14 @@ use std::borrow::Cow;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission,
+    admission::auth::Permission,
+    endpoints::{MemoryAction, region_of},
     errors::{Rejection, invalid},
     request_context::RequestContext,
-    response::HttpResponse,
-    route::{MemoryAction, region_of},
-    shared_memory::{Registration, served},
+    transport::{
+        response::HttpResponse,
+        shared_memory::{Registration, served},
+    },
 };
 use serde_json::json;
 

@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
-    route::Target, shared::in_time,
+    admission::auth::Permission,
+    cluster::{deadline::in_time, models},
+    endpoints::Target,
+    errors::Rejection,
+    request_context::RequestContext,
+    transport::response::HttpResponse,
 };
 use lineside_wire::{BatchStatistics, ModelStatistics, ModelVersion, Spent, StatisticsParams};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::schema_refs;
 
 /// What models have done, in Triton's names.
 #[derive(Serialize, JsonSchema)]
@@ -34,29 +36,25 @@ struct Row<'a> {
     inference_count: u64,
     /// Runs of the model.
     execution_count: u64,
-    #[schemars(with = "Durations<schema_refs::Spent>")]
     inference_stats: Durations,
     /// By a response's place among those to its request: each request has one, so there is "0" alone.
-    #[schemars(with = "BTreeMap<String, Responses<schema_refs::Spent>>")]
     response_stats: BTreeMap<&'static str, Responses>,
-    #[schemars(with = "Vec<schema_refs::BatchStatistics>")]
     batch_stats: &'a [BatchStatistics],
     /// What it holds on all nodes together; empty where nobody measured it.
     memory_usage: Vec<MemoryUsage>,
 }
 
 /// What became of the responses in one place.
-// `S` is `Spent`, but for the schema, which refers to what is written about that.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(inline)]
-pub struct Responses<S = Spent> {
-    pub compute_infer: S,
-    pub compute_output: S,
-    pub success: S,
-    pub fail: S,
+pub struct Responses {
+    pub compute_infer: Spent,
+    pub compute_output: Spent,
+    pub success: Spent,
+    pub fail: Spent,
     /// There is none without outputs.
-    pub empty_response: S,
-    pub cancel: S,
+    pub empty_response: Spent,
+    pub cancel: Spent,
 }
 
 impl Responses {
@@ -98,15 +96,15 @@ impl MemoryUsage {
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]
-struct Durations<S = Spent> {
-    success: S,
-    fail: S,
-    queue: S,
-    compute_input: S,
-    compute_infer: S,
-    compute_output: S,
-    cache_hit: S,
-    cache_miss: S,
+struct Durations {
+    success: Spent,
+    fail: Spent,
+    queue: Spent,
+    compute_input: Spent,
+    compute_infer: Spent,
+    compute_output: Spent,
+    cache_hit: Spent,
+    cache_miss: Spent,
 }
 
 impl<'a> From<&'a ModelStatistics> for Row<'a> {

@@ -4,13 +4,11 @@ use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{
-    Field, GenerationOptions, Stops, document::format_kind, fields::check, shared_fields::STRUCTURED_FIELDS,
-};
+use super::{Field, GenerationOptions, Stops, fields::check, shared_fields::STRUCTURED_FIELDS};
 use crate::{
-    bounded::List,
+    dispatch::document::format_kind,
     errors::{excerpt, invalid},
-    lenient::whole,
+    json::{bounded::List, lenient::whole},
 };
 
 #[derive(Default, Deserialize)]

@@ -1,20 +1,18 @@
-//! The JSON document that carries a prompt, and the options beyond `GenerateParams`, to a node. Pure.
+//! Builds a node's document from a prompt and its options. Pure.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 
 use bytes::Bytes;
 use lineside_wire::Fault;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{GenerationOptions, Prompt};
 use crate::{
-    bounded::{List, Object},
+    dispatch::document::{Document, REPEAT_LAST_N, format_kind, is_empty},
     errors::{excerpt, invalid},
+    inference::{GenerationOptions, Prompt},
+    json::bounded::{List, Object},
 };
-
-/// The window of `repeat_penalty` in llama.cpp and Ollama, in tokens.
-const REPEAT_LAST_N: i64 = 64;
 
 /// Most entries of `logit_bias`, as nodes have it.
 const BIASES_MAX: usize = 16 << 10;
@@ -24,44 +22,6 @@ const BAN: f64 = -100.0;
 
 static NO_THINKING: LazyLock<Box<RawValue>> =
     LazyLock::new(|| RawValue::from_string(r#"{"enable_thinking":false}"#.to_owned()).expect("it is JSON"));
-
-/// A prompt and what is wanted of its response, as nodes read them. Neutral values are left out.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Document<'a> {
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    prompt: Option<&'a RawValue>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    pub(super) messages: Option<&'a RawValue>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    tools: Option<&'a RawValue>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    tool_choice: Option<&'a RawValue>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    response_format: Option<&'a RawValue>,
-    #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    chat_template_kwargs: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    presence_penalty: Option<f32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    frequency_penalty: Option<f32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    repeat_last_n: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    logit_bias: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    parallel_tool_calls: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    continue_final_message: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    add_generation_prompt: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reasoning_effort: Option<Cow<'a, str>>,
-    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
-    reasoning_format: Option<&'static str>,
-    #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
-    may_drop: Vec<&'static str>,
-}
 
 impl<'a> Document<'a> {
     /// `may_reason` says whether the model reasons, or has a route to one that might.
@@ -144,24 +104,6 @@ impl<'a> Document<'a> {
         self.response_format.is_some_and(|format| format_kind(format) != "text") || self.requires_call()
     }
 
-    /// Returns the name of an option that shapes the response, and that a node of revision 0 does not know.
-    pub(super) fn newer_option(&self) -> Option<&'static str> {
-        let is_set = |penalty: Option<f32>| penalty.is_some_and(|penalty| penalty != 0.0);
-        let options = [
-            ("presence_penalty", is_set(self.presence_penalty)),
-            ("frequency_penalty", is_set(self.frequency_penalty)),
-            // Such a node penalises all tokens, also for the requests that now get the default window.
-            ("repeat_last_n", self.repeat_last_n.is_some_and(|window| !matches!(window, -1 | REPEAT_LAST_N))),
-            ("logit_bias", self.logit_bias.as_deref().is_some_and(|biases| !is_empty(biases))),
-            ("parallel_tool_calls", self.parallel_tool_calls == Some(false)),
-            ("continue_final_message", self.continue_final_message == Some(true)),
-            ("add_generation_prompt", self.add_generation_prompt == Some(false)),
-            ("reasoning_effort", self.reasoning_effort.is_some()),
-            ("choice", self.response_format.is_some_and(|format| format_kind(format) == "choice")),
-        ];
-        options.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
-    }
-
     fn requires_call(&self) -> bool {
         self.tool_choice.is_some() && !self.chooses(&["auto", "none"])
     }
@@ -170,16 +112,6 @@ impl<'a> Document<'a> {
         let choice = self.tool_choice.and_then(|choice| serde_json::from_str::<String>(choice.get()).ok());
         choice.is_some_and(|choice| choices.contains(&choice.as_str()))
     }
-}
-
-/// Returns the `type` of a `response_format`, or nothing for an invalid one, which the node reports.
-pub(super) fn format_kind(format: &RawValue) -> String {
-    #[derive(Deserialize)]
-    struct Format {
-        #[serde(rename = "type")]
-        kind: String,
-    }
-    serde_json::from_str::<Format>(format.get()).map(|format| format.kind).unwrap_or_default()
 }
 
 /// The template's variable takes precedence over the effort, as on a node.
@@ -209,11 +141,6 @@ fn ends_with_assistant(messages: &RawValue) -> bool {
     }
     let messages = serde_json::from_str::<Vec<Message>>(messages.get()).unwrap_or_default();
     matches!(messages.last(), Some(Message { role: Role::Assistant }))
-}
-
-/// Whether it is `[]` or `{}`.
-fn is_empty(json: &RawValue) -> bool {
-    json.get().strip_prefix(['[', '{']).is_some_and(|rest| rest.trim_start().len() == 1)
 }
 
 fn penalty(name: &str, penalty: Option<f32>) -> Result<Option<f32>, Fault> {

@@ -6,9 +6,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::{
-    bounded::Object,
+    admission::egress::mark,
     errors::{excerpt, invalid},
-    routing::mark,
+    json::bounded::Object,
 };
 
 /// Most fields of a request. Front ends that send the options of all servers at once have about a hundred.

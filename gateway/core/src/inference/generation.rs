@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lineside_client::{TextCall, TextStream};
+use lineside_client::TextCall;
 use lineside_wire::{
     CallContext, Dropped, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport,
     ModelInfo, ModelName, ModelState, ModelVersion, RunReport, TextModel, ToolCall,
@@ -19,24 +19,20 @@ use lineside_wire::{
 use tokio::time::Instant;
 
 use super::{
-    Envelope, Inference, InferenceError,
-    conversation::Conversation,
-    document::Document,
-    images,
+    Envelope, Inference, images,
     options::{GenerationOptions, Prompt},
-    outdated::outdated_nodes,
     permit,
     reasoning::ReasoningFilter,
     routed_text::RoutedText,
 };
 use crate::{
-    auth::Caller,
-    explain::Flight,
-    gateway::Gateway,
-    metrics::{Outcome, Pending},
-    models,
-    routing::{EdgeCall, Egress, Source, TokenStream},
-    shared::{Permit, Shared, shorter},
+    admission::{auth::Caller, capacity::Permit, egress::Egress},
+    cluster::{deadline::shorter, models},
+    dispatch::{InferenceError, conversation::Conversation, document::Document, start_on_cluster},
+    flight::{Flight, source::Source},
+    gateway::{Gateway, shared::Shared},
+    routing::{EdgeCall, TokenStream},
+    telemetry::metrics::{Outcome, Pending},
 };
 
 /// A language model that was found for a request, and that the caller may use.
@@ -292,7 +288,7 @@ impl Generations {
             let route = shared.routing.route(model.as_str());
             let started = match &route {
                 None if has_images => Err(images::text_only(&model).into()),
-                None => start_on_cluster(&self.gateway, call)
+                None => start_on_cluster(&self.gateway.dispatcher, call)
                     .await
                     .map(|stream| (TokenStream::Node(Box::new(stream)), None, None)),
                 Some(route) => {
@@ -327,42 +323,6 @@ impl Generations {
                 _edge: edge,
             })
         })
-    }
-}
-
-/// Starts a generation on the cluster's nodes, and traces it until its first token: its length depends on its reader, too.
-pub(crate) async fn start_on_cluster(
-    gateway: &Gateway,
-    mut call: TextCall,
-) -> Result<TextStream, InferenceError> {
-    let Gateway { cluster, shared, .. } = gateway;
-    let option = serde_json::from_slice::<Document<'_>>(&call.prompt)
-        .ok()
-        .and_then(|document| document.newer_option());
-    let outdated =
-        option.map(|option| outdated_nodes(&cluster.members().members, &call.params.model, option));
-    let outdated = outdated.transpose()?.unwrap_or_default();
-    let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
-    let (model, begun) = (call.params.model.clone(), Instant::now());
-    match cluster.generate(call, outdated).await {
-        Ok(stream) => {
-            shared.timeouts.responded(&model);
-            if let Some(span) = span {
-                shared.traced_text(span, stream.node, stream.attempts);
-            }
-            Ok(stream)
-        }
-        Err(error) => {
-            let failed = InferenceError::of_call(gateway, &error);
-            // A generation that has not started may only have waited behind long ones.
-            if failed.fault.code == FaultCode::DeadlineExceededRunning {
-                shared.timeouts.timed_out(&model, begun, Instant::now());
-            }
-            if let Some(span) = span {
-                shared.traced_failure(span, &error, &failed.fault);
-            }
-            Err(failed)
-        }
     }
 }
 

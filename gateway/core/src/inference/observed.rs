@@ -5,11 +5,15 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::HeaderValue;
 use lineside_client::InferCall;
-use lineside_wire::{Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task, image_check};
+use lineside_wire::{
+    Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task, Verdict, image_check,
+    summary::{PredictionView, Summary, VerdictWords},
+};
 
-use super::{Inference, InferenceError, Inferred};
+use super::Inference;
 use crate::{
-    observe::{self, Prediction, Reading, Verdict, Words},
+    dispatch::{InferenceError, Inferred},
+    telemetry::observe::Prediction,
     worker_pool,
 };
 
@@ -35,7 +39,7 @@ fn has_image(params: &InferParams) -> bool {
 }
 
 impl Inference<'_> {
-    /// Reports a prediction, and notes its worst verdict in its flight.
+    /// Reports a prediction, and notes its worst verdict in its flight. A station also gets its summary.
     pub(super) async fn observe(&self, call: &InferCall, part: Option<String>, inferred: &mut Inferred) {
         let result = &inferred.reply.result;
         let [output] = &result.outputs[..] else { return };
@@ -47,27 +51,35 @@ impl Inference<'_> {
         let is_unsure = inferred.flight.source.as_ref().is_some_and(|source| source.is_unsure);
         let (shared, models) = (Arc::clone(self.shared()), self.gateway.models_for(request.model.as_str()));
         let (answered_as, is_station) = (result.model.clone(), self.envelope.is_station);
-        let worst = worker_pool::run(document.len(), move || {
-            let words = Words::of(&models, request.model.as_str(), version);
+        let (worst, summary) = worker_pool::run(document.len(), move || {
+            let words = VerdictWords::of(&models, request.model.as_str(), version);
             let mut worst = Verdict::None;
             let mut report = |prediction: Prediction<'_>| {
-                worst = worst.max(prediction.verdict);
+                worst = worst.worst(prediction.verdict);
                 if !is_station {
                     shared.observers.observe(&prediction);
                 }
             };
-            let read = observe::each_part(&document, |part, json| {
-                part.word().inspect(|word| shared.metrics.judged(&answered_as, version, word));
-                report(request.judged(version, part, part.verdict(&words, is_unsure), json));
-            });
-            if let Err(error) = read {
-                let fault =
-                    Fault::new(FaultCode::Internal, format!("the prediction cannot be read: {error}"));
-                report(request.failed(&fault));
+            let mut summary = None;
+            match PredictionView::parse(&document) {
+                Ok(whole) => {
+                    whole.each_part(&document, &mut |part, json| {
+                        part.word().inspect(|word| shared.metrics.judged(&answered_as, version, word));
+                        report(request.judged(version, part, part.verdict(words, is_unsure), json));
+                    });
+                    summary = is_station.then(|| whole.summary());
+                }
+                Err(error) => {
+                    let fault =
+                        Fault::new(FaultCode::Internal, format!("the prediction cannot be read: {error}"));
+                    report(request.failed(&fault));
+                }
             }
-            worst
+            (worst, summary)
         })
         .await;
+        inferred.summary =
+            summary.map(|read| Box::new(Summary { is_unsure: is_unsure || read.is_unsure, ..read }));
         inferred.flight.verdict = (!matches!(worst, Verdict::None | Verdict::Error)).then(|| worst.name());
     }
 
@@ -132,7 +144,7 @@ impl Request {
     fn judged<'a>(
         &'a self,
         version: ModelVersion,
-        part: &'a Reading<'_>,
+        part: &'a PredictionView<'a>,
         verdict: Verdict,
         json: &'a [u8],
     ) -> Prediction<'a> {
@@ -141,7 +153,7 @@ impl Request {
             verdict,
             score: part.score(),
             near_limit: part.near_limit(),
-            document: Some(json),
+            document: Some((part, json)),
             ..self.without_result()
         }
     }

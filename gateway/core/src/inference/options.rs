@@ -7,7 +7,10 @@ use serde_json::value::RawValue;
 use super::{
     Field, IgnoredFields, SHARED_FIELDS, aliases::Aliases, check_fields, shared_fields::READ_ELSEWHERE,
 };
-use crate::{bounded::List, errors::invalid, lenient::whole};
+use crate::{
+    errors::invalid,
+    json::{bounded::List, lenient::whole},
+};
 
 /// Most texts that end an answer, as nodes have it; one more is read, so that a node can say so.
 const STOPS_MAX: usize = 16;

@@ -11,10 +11,11 @@ use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
 
-use super::InferenceError;
 use crate::{
+    admission::egress::Egress,
+    dispatch::InferenceError,
     gateway::Gateway,
-    routing::{Egress, Evidence, Route},
+    routing::{Evidence, Route},
 };
 
 /// One call to a route's own model.

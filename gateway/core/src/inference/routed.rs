@@ -16,19 +16,21 @@ use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check:
 use tokio::time::Instant;
 
 use super::{
-    Inference, InferenceError, Inferred, infer_on_cluster, infer_watched, note_timeouts,
+    Inference,
     observed::may_predict,
     overdue::{Ending, GuardedCall, stuck_fault},
 };
 use crate::{
-    body::Reservation,
-    explain::Flight,
+    admission::egress::Egress,
+    dispatch::{InferenceError, Inferred, infer_on_cluster, infer_watched, note_timeouts},
+    flight::{Flight, source::Source},
     gateway::Gateway,
     routing::{
-        Attempt, Egress, Fallback, Route, Source,
+        Attempt, Fallback, Route,
         escalation::{self, Prediction},
         image_check::StandInCheck,
     },
+    transport::body::Reservation,
 };
 
 /// Calls of this gateway before which one gets a queue timeout. Behind fewer, the wait is short, and not worth the parameter.
@@ -70,22 +72,20 @@ impl Inference<'_> {
             && !is_job
             && route.can_fall_back(Reason::Full, egress)
         {
-            let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
-            let micros = Parameter::Integer(i64::try_from(half.as_micros()).unwrap_or(i64::MAX));
-            call.params.parameters.insert(InferParams::QUEUE_TIMEOUT.to_owned(), micros);
+            limit_queue_time(call);
         }
         let prepared = escalates.then(|| {
             let params = route.prepared(&call.params, &gateway.cluster.models());
             Box::new(InferCall { params, ..call.clone() })
         });
+        let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
         let ending = {
             let edge_call = prepared.as_deref().unwrap_or(call);
-            let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
             // Nearly every call ends within half of its time, and never pays for the guard.
             let is_slow = AtomicBool::new(false);
             let slow =
                 is_guarded.then(|| (begun + call.deadline.saturating_duration_since(begun) / 2, &is_slow));
-            let mut edge = pin!(infer_watched(gateway, edge_call, slow));
+            let mut edge = pin!(infer_watched(&gateway.dispatcher, edge_call, slow));
             let is_suspect = is_guarded && gateway.shared.timeouts.of(&route.model).is_some();
             let early = poll_fn(|cx| match (!is_suspect).then(|| edge.as_mut().poll(cx)) {
                 Some(Poll::Ready(outcome)) => Poll::Ready(Some(outcome)),
@@ -98,13 +98,7 @@ impl Inference<'_> {
             }
         };
         drop(place);
-        match &ending {
-            Ending::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
-            Ending::Edge(Err(error)) | Ending::Neither(error) => {
-                note_timeouts(&gateway.shared, &route.model, begun, Some(error));
-            }
-            Ending::Target(_) => {}
-        }
+        note_ending(gateway, route, call, begun, &ending);
         // A later target could pass what the first one has failed, with its crops unchecked.
         escalates &=
             matches!(ending, Ending::Edge(Ok(_))) || !limits.is_some_and(|limits| limits.checks_crops);
@@ -162,7 +156,7 @@ impl Inference<'_> {
         if source.reason.is_some() || self.state.is_none() {
             source.write(&mut reply.result.parameters);
         }
-        Inferred { flight: Flight::from(&reply.report).with_source(Some(source)), reply, room }
+        Inferred { flight: Flight::from(&reply.report).with_source(Some(source)), reply, room, summary: None }
     }
 
     fn for_targets<'a>(
@@ -173,8 +167,15 @@ impl Inference<'_> {
     ) -> (Attempt<'a>, Prediction<'a>) {
         let InferCall { params, payload, deadline, context } = call;
         let is_job = self.envelope.job_timeout.is_some();
-        let attempt =
-            Attempt { gateway: self.gateway, route, deadline: *deadline, context, hops: egress.hops, is_job };
+        let attempt = Attempt {
+            routing: &self.gateway.shared.routing,
+            dispatcher: &self.gateway.dispatcher,
+            route,
+            deadline: *deadline,
+            context,
+            hops: egress.hops,
+            is_job,
+        };
         (attempt, Prediction { params, payload, egress, owner: self.caller.owner() })
     }
 }
@@ -182,6 +183,30 @@ impl Inference<'_> {
 /// Whether the request names a version of a model that the cluster has: no other model may answer for that version.
 pub(super) fn is_pinned(gateway: &Gateway, route: &Route, names_version: bool) -> bool {
     names_version && gateway.cluster.models().iter().any(|model| model.name == route.model)
+}
+
+/// Lets a node keep the call in its queue for half of the time that is left.
+fn limit_queue_time(call: &mut InferCall) {
+    let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
+    let micros = Parameter::Integer(i64::try_from(half.as_micros()).unwrap_or(i64::MAX));
+    call.params.parameters.insert(InferParams::QUEUE_TIMEOUT.to_owned(), micros);
+}
+
+/// Notes what tells a stuck edge from a slow one.
+fn note_ending(
+    gateway: &Gateway,
+    route: &Route,
+    call: &InferCall,
+    begun: Instant,
+    ending: &Ending<Inferred, Sourced<Source>>,
+) {
+    match ending {
+        Ending::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
+        Ending::Edge(Err(error)) | Ending::Neither(error) => {
+            note_timeouts(&gateway.dispatcher, &route.model, begun, Some(error));
+        }
+        Ending::Target(_) => {}
+    }
 }
 
 fn record_response(
@@ -200,7 +225,7 @@ fn record_response(
 
 /// Runs a copy of a request on the edge, and returns whether that has responded.
 async fn probe(gateway: Arc<Gateway>, call: InferCall) -> bool {
-    let Ok(Inferred { reply, .. }) = infer_on_cluster(&gateway, &call).await else { return false };
+    let Ok(Inferred { reply, .. }) = infer_on_cluster(&gateway.dispatcher, &call).await else { return false };
     if let Some(route) = gateway.shared.routing.route(call.params.model.as_str()) {
         record_response(&gateway, &route, &call, &reply);
     }
@@ -221,7 +246,7 @@ async fn fall_back(
             Ok((reply, room)) => {
                 check.after(attempt, target, &reply).await?;
                 target.count_answer(reason);
-                let source = Source::of_reply(target, reason, &reply);
+                let source = Source::of_reply(&target.name, reason, &reply);
                 return Ok((reply, room, source));
             }
             Err(miss) => {

@@ -9,15 +9,17 @@ use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    InferenceError, images,
+    images,
     overdue::{Ending, GuardedCall, stuck_fault},
     routed::is_pinned,
-    start_on_cluster,
 };
 use crate::{
+    admission::egress::Egress,
+    cluster::models::nodes_of,
+    dispatch::{InferenceError, start_on_cluster},
+    flight::source::Source,
     gateway::Gateway,
-    models::nodes_of,
-    routing::{Attempt, EdgeCall, Egress, Fallback, Route, Source, TokenStream},
+    routing::{Attempt, EdgeCall, Fallback, Route, TokenStream},
 };
 
 /// A generation that has begun, with its place on the edge if it runs there.
@@ -66,7 +68,7 @@ impl RoutedText<'_> {
             }
             place = self.route.begin_call();
         }
-        let mut edge = pin!(start_on_cluster(self.gateway, call.clone()));
+        let mut edge = pin!(start_on_cluster(&self.gateway.dispatcher, call.clone()));
         let is_suspect = self.gateway.shared.timeouts.of(&self.route.model).is_some();
         let started = if is_suspect && is_routable && !overflows {
             let Self { gateway, route, egress, .. } = self;
@@ -123,12 +125,21 @@ impl RoutedText<'_> {
         mut fallback: Fallback<'_>,
     ) -> Result<Started, Fault> {
         let Self { gateway, route, egress, is_job, .. } = self;
-        let attempt = Attempt { gateway, route, deadline, context: &call.context, hops: egress.hops, is_job };
+        let (routing, dispatcher) = (&gateway.shared.routing, &gateway.dispatcher);
+        let attempt = Attempt {
+            routing,
+            dispatcher,
+            route,
+            deadline,
+            context: &call.context,
+            hops: egress.hops,
+            is_job,
+        };
         while let Some((target, reason)) = fallback.next_target() {
             match attempt.generate(target, call).await {
                 Ok(stream) => {
                     target.count_answer(reason);
-                    return Ok((stream, Arc::new(Source::of(target, reason)), None));
+                    return Ok((stream, Arc::new(Source::of(&target.name, reason)), None));
                 }
                 Err(miss) => {
                     target.count_failure();
@@ -143,5 +154,5 @@ impl RoutedText<'_> {
 /// Starts a copy of a generation on the edge, and returns whether its first token has come in time.
 async fn probe(gateway: Arc<Gateway>, call: TextCall, until: Instant) -> bool {
     let patience = until.saturating_duration_since(Instant::now());
-    start_on_cluster(&gateway, TextCall { patience, ..call }).await.is_ok()
+    start_on_cluster(&gateway.dispatcher, TextCall { patience, ..call }).await.is_ok()
 }

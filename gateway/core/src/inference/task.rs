@@ -5,28 +5,36 @@ use bytes::Bytes;
 use http::StatusCode;
 use lineside_wire::{
     Datatype, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelVersion, NodeId, Parameters,
-    PayloadBuilder, Task, Tensor, TensorHeader, split_tensors,
+    PayloadBuilder, Task, TaskSpec, Tensor, TensorHeader, split_tensors, summary::Summary,
 };
 
-use super::{Inference, InferenceError, Inferred, TensorRequest};
+use super::{Inference, TensorRequest};
 use crate::{
-    body::Reservation,
-    errors::{broken_answer, invalid},
-    explain::Flight,
-    models::{self, PredictKind},
-    response::HttpResponse,
-    routing::Source,
-    shared::has_run,
+    cluster::models,
+    dispatch::{InferenceError, Inferred},
+    errors::{broken_answer, has_run, invalid},
+    flight::{Flight, source::Source},
+    transport::{body::Reservation, response::HttpResponse},
     worker_pool,
 };
 
 /// The task that a route needs of its model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskRoute {
-    /// Any [`PredictKind`].
+    /// Any whose task on the wire is [`Task::Predict`].
     Predict,
     Rerank,
     Embed,
+}
+
+impl TaskRoute {
+    fn serves(self, spec: &TaskSpec) -> bool {
+        match self {
+            Self::Predict => spec.task == Task::Predict,
+            Self::Rerank => spec == TaskSpec::RERANK,
+            Self::Embed => spec == TaskSpec::EMBED,
+        }
+    }
 }
 
 /// A model that was found for a task, and that the caller may use.
@@ -35,8 +43,8 @@ pub struct TaskModel {
     /// `None` unless the client named one: the gateway's list may be a moment old, so the node chooses.
     version: Option<ModelVersion>,
     task: Task,
-    /// What it predicts from. `None` also while it waits to be loaded on demand.
-    pub kind: Option<PredictKind>,
+    /// `None` while it waits to be loaded on demand.
+    pub spec: Option<&'static TaskSpec>,
 }
 
 /// The one input of a task, of BYTES.
@@ -99,6 +107,8 @@ impl TaskInput {
 pub struct TaskResponse {
     pub model: ModelName,
     pub version: ModelVersion,
+    /// Of a station's prediction, unless that cannot be read.
+    pub summary: Option<Box<Summary>>,
     outputs: Vec<Tensor>,
     room: Reservation,
     node: NodeId,
@@ -127,12 +137,9 @@ impl Inference<'_> {
         self.authorize(Some(name))?;
         let models = self.gateway.models_for(name);
         let model = models::find(&models, name, version)?;
-        let kind = PredictKind::of(model);
-        let (task, has_task) = match route {
-            TaskRoute::Predict => (Task::Predict, kind.is_some()),
-            TaskRoute::Rerank => (Task::Predict, kind == Some(PredictKind::Rerank)),
-            TaskRoute::Embed => (Task::Embed, model.tasks.contains(&Task::Embed)),
-        };
+        let task = if route == TaskRoute::Embed { Task::Embed } else { Task::Predict };
+        let spec = TaskSpec::of(model, task);
+        let has_task = spec.is_some_and(|spec| route.serves(spec));
         let is_covered = || self.shared().routing.covers(name);
         if !has_task && !models::takes_requests(model) && !is_covered() {
             return Err(models::not_ready(model));
@@ -141,7 +148,7 @@ impl Inference<'_> {
         if !has_task && !models::has_unknown_tasks(model) {
             return Err(missing_task(model, route));
         }
-        Ok(TaskModel { name: model.name.clone(), version: version.map(|_| model.version), task, kind })
+        Ok(TaskModel { name: model.name.clone(), version: version.map(|_| model.version), task, spec })
     }
 
     /// As [`models::only_reranker`].
@@ -185,7 +192,7 @@ impl Inference<'_> {
         let mut call = self.cluster_call(TensorRequest::new(params, payload));
         let outcome = self.call(&mut call).await;
         drop((call, permit, room));
-        let Inferred { reply, room, flight } = outcome?;
+        let Inferred { reply, room, flight, summary } = outcome?;
         let node = reply.report.node;
         let attempts = reply.report.attempts;
 
@@ -196,7 +203,7 @@ impl Inference<'_> {
             })?;
         let model = reply.result.model;
         let version = reply.result.version;
-        Ok(TaskResponse { model, version, outputs, room, node, flight })
+        Ok(TaskResponse { model, version, summary, outputs, room, node, flight })
     }
 }
 
@@ -267,11 +274,7 @@ impl TaskBody {
 /// The fault for a loaded model that lacks the route's task: what the model does instead, or why it has no task.
 fn missing_task(model: &ModelInfo, route: TaskRoute) -> Fault {
     let ModelInfo { name, version, .. } = model;
-    let sections = match route {
-        TaskRoute::Predict => "[predict], [classify], [rerank] or [table]",
-        TaskRoute::Rerank => "[rerank]",
-        TaskRoute::Embed => "[embed]",
-    };
+    let sections = TaskSpec::sections(|spec| route.serves(spec));
     let rejection = model.engine.as_ref().map(|engine| engine.task_rejection.clone());
     let reasons: Vec<_> =
         own_route(model).into_iter().chain(rejection.filter(|why| !why.is_empty())).collect();
@@ -287,18 +290,9 @@ fn missing_task(model: &ModelInfo, route: TaskRoute) -> Fault {
 
 /// Says what a model does, and at which route.
 fn own_route(model: &ModelInfo) -> Option<String> {
-    let predict = |input: &str| format!("it takes {input} at POST /v2/models/{}/predict", model.name);
-    Some(match PredictKind::of(model) {
-        Some(PredictKind::Image) => predict("images"),
-        Some(PredictKind::Text) => predict("texts"),
-        Some(PredictKind::Table) => predict("JSON records or CSV"),
-        Some(PredictKind::Rerank) => "it reranks documents at POST /v1/rerank".to_owned(),
-        None if model.tasks.contains(&Task::Embed) => {
-            "it creates embeddings at POST /v1/embeddings".to_owned()
-        }
-        None => {
-            let path = if model.engine.as_ref()?.text?.chats { "chat/completions" } else { "completions" };
-            format!("it generates text at POST /v1/{path}")
-        }
-    })
+    if let Some(spec) = TaskSpec::of(model, Task::Predict).or_else(|| TaskSpec::of(model, Task::Embed)) {
+        return Some(format!("it {} at POST {}", spec.action, spec.path_for(model.name.as_str())));
+    }
+    let path = if model.engine.as_ref()?.text?.chats { "chat/completions" } else { "completions" };
+    Some(format!("it generates text at POST /v1/{path}"))
 }

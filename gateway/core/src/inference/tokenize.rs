@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use lineside_wire::ModelParams;
 
-use super::{Inference, InferenceError, LanguageModel};
-use crate::body::Reservation;
+use super::{Inference, LanguageModel};
+use crate::{dispatch::InferenceError, transport::body::Reservation};
 
 impl Inference<'_> {
     /// Returns the JSON response to the `request` of `/tokenize` or `/detokenize`, and the memory that covers it. No route

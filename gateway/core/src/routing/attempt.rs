@@ -11,18 +11,17 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{
     CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams, InferResult,
-    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, Task, TensorSpec,
+    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, Task, TaskSpec,
+    TensorSpec,
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{Miss, Route, Target, escalation, truncated::truncated_format};
+use super::{Miss, Route, Routing, Target, escalation, truncated::truncated_format};
 use crate::{
-    body::Reservation,
-    errors::{excerpt, invalid, unknown_model},
-    gateway::Gateway,
-    inference::{infer_on_cluster, start_on_cluster},
-    models::find,
-    shared::has_run,
+    cluster::models::find,
+    dispatch::{Dispatcher, infer_on_cluster, start_on_cluster},
+    errors::{excerpt, has_run, invalid, unknown_model},
+    transport::body::Reservation,
 };
 
 /// Time to find out whether the link is down after a job's call has failed.
@@ -31,7 +30,8 @@ const PROBE_WITHIN: Duration = Duration::from_secs(5);
 /// What the attempts of one request have in common.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt<'a> {
-    pub(crate) gateway: &'a Gateway,
+    pub(crate) routing: &'a Routing,
+    pub(crate) dispatcher: &'a Dispatcher,
     pub(crate) route: &'a Route,
     pub(crate) deadline: Instant,
     pub(crate) context: &'a CallContext,
@@ -72,7 +72,7 @@ impl Attempt<'_> {
         params: &InferParams,
         payload: &PayloadBuilder,
     ) -> Result<(InferReply, Reservation), Miss> {
-        let models = self.gateway.cluster.models();
+        let models = self.dispatcher.cluster.models();
         // A model that is not loaded now may still be described.
         let unloaded = || find(&models, self.route.model.as_str(), None).ok();
         let own = self.route.own(&models).or_else(|| unloaded().filter(|model| !model.inputs.is_empty()));
@@ -82,6 +82,13 @@ impl Attempt<'_> {
             None => target.with_model(&models, |model| check_inputs(model, params)).unwrap_or(Ok(())),
         };
         checked?;
+        let spec = own.zip(params.task).and_then(|(own, task)| TaskSpec::of(own, task));
+        if let Some(spec) = spec.filter(|spec| !spec.can_leave && target.upstream.is_some()) {
+            return Err(Miss::skipped(invalid(format!(
+                "requests for [{}] never leave the cluster",
+                spec.section
+            ))));
+        }
         let mismatch = || target.mismatch(own?, &models, params.task);
         if let Some(mismatch) = mismatch() {
             return Err(unusable(target, &mismatch, Executed::No).into());
@@ -114,7 +121,7 @@ impl Attempt<'_> {
             deadline: self.deadline,
             context: self.context.clone(),
         };
-        let inferred = infer_on_cluster(self.gateway, &call).await.map_err(|error| error.fault)?;
+        let inferred = infer_on_cluster(self.dispatcher, &call).await.map_err(|error| error.fault)?;
         Ok((inferred.reply, inferred.room))
     }
 
@@ -125,7 +132,7 @@ impl Attempt<'_> {
         params: &InferParams,
         payload: &PayloadBuilder,
     ) -> Result<(InferReply, Reservation), Miss> {
-        let Gateway { cluster, shared, .. } = self.gateway;
+        let Dispatcher { cluster, tracer, .. } = self.dispatcher;
         // Before it is charged to a budget: no node has looked at the file.
         if params.task == Some(Task::Predict)
             && matches!(&params.inputs[..], [only] if only.name == Task::IMAGE)
@@ -133,14 +140,14 @@ impl Attempt<'_> {
         {
             return Err(invalid(format!("the {format} file ends early: a part of it was not sent")).into());
         }
-        let room = Mutex::new(shared.bodies.reserve(0)?);
+        let room = Mutex::new(self.dispatcher.bodies.reserve(0)?);
         let reserve =
             |bytes| room.lock().unwrap_or_else(PoisonError::into_inner).grow(bytes).map_err(has_run);
         let mut context = self.context.clone();
-        let span = shared.trace_call(&target.name, &mut context);
+        let span = tracer.trace_call(&target.name, &mut context);
         let outcome = upstream.infer(params, payload, self.forwarding(target, &context, &reserve)).await;
         if let Some(span) = span {
-            shared.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
+            tracer.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
         }
         let UpstreamReply { version, outputs, parameters, payload, took } = match outcome {
             Ok(reply) => reply,
@@ -153,7 +160,7 @@ impl Attempt<'_> {
         }
         let version = version.unwrap_or(ModelVersion(1));
         let report = RunReport {
-            node: shared.routing.own_id(&**cluster),
+            node: self.routing.own_id(&**cluster),
             load: LoadReport::default(),
             queue_us: 0,
             run_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
@@ -166,9 +173,9 @@ impl Attempt<'_> {
 
     /// Starts a generation on `target`, and waits for its first token.
     pub(crate) async fn generate(self, target: &Target, call: &TextCall) -> Result<TokenStream, Miss> {
-        let Gateway { cluster, shared, .. } = self.gateway;
+        let Dispatcher { cluster, tracer, .. } = self.dispatcher;
         let deadline = self.deadline
-            + call.prefill_time().min(shared.config().deadline_max.saturating_sub(call.patience));
+            + call.prefill_time().min(self.routing.config.get().deadline_max.saturating_sub(call.patience));
         let Some(upstream) = &target.upstream else {
             return Ok(Self { deadline, ..self }.generate_locally(target, call).await?);
         };
@@ -177,16 +184,16 @@ impl Attempt<'_> {
             return Err(Miss::skipped(invalid(text)));
         }
         let mut context = self.context.clone();
-        let span = shared.trace_call(&target.name, &mut context);
+        let span = tracer.trace_call(&target.name, &mut context);
         // A stream holds one event at a time.
         let mut forwarding = self.forwarding(target, &context, &|_| Ok(()));
         forwarding.deadline = deadline;
         let outcome = upstream.generate(&call.params, &call.prompt, call.patience, forwarding).await;
         if let Some(span) = span {
-            shared.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
+            tracer.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
         }
         match outcome {
-            Ok(stream) => Ok(TokenStream::Upstream(Box::new(stream), shared.routing.own_id(&**cluster))),
+            Ok(stream) => Ok(TokenStream::Upstream(Box::new(stream), self.routing.own_id(&**cluster))),
             Err(error) => Err(self.miss(target, upstream, error).await),
         }
     }
@@ -200,7 +207,7 @@ impl Attempt<'_> {
         let params = GenerateParams { model: local_name(target)?, ..call.params.clone() };
         let call = TextCall { params, known_at: None, ..call.clone() };
         // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
-        let started = timeout_at(self.deadline, start_on_cluster(self.gateway, call)).await;
+        let started = timeout_at(self.deadline, start_on_cluster(self.dispatcher, call)).await;
         let stream = started.map_err(|_| late(FaultCode::DeadlineExceededRunning))?;
         Ok(TokenStream::Node(Box::new(stream.map_err(|error| error.fault)?)))
     }
@@ -216,7 +223,7 @@ impl Attempt<'_> {
             deadline: self.deadline,
             hops: self.hops.saturating_add(1),
             traceparent: context.traceparent.as_deref(),
-            body_bytes_max: self.gateway.shared.config().body_bytes_max,
+            body_bytes_max: self.routing.config.get().body_bytes_max,
             reserve,
         }
     }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{Route, Routing, Target};
-use crate::{gateway::Gateway, models};
+use crate::cluster::{Cluster, models};
 
 /// Longest wait for a model's description.
 const DESCRIBE_WITHIN: Duration = Duration::from_secs(10);
@@ -206,16 +206,11 @@ impl Route {
     }
 }
 
-impl Gateway {
-    /// Returns the models of the cluster and those that only a route provides, by name and version.
-    pub fn models(&self) -> Arc<[ModelInfo]> {
-        self.shared.routing.models(self.cluster.models())
-    }
-
+impl Routing {
     /// Returns a list in which to find this one model: cheaper than [`Self::models`].
-    pub fn models_for(&self, name: &str) -> Arc<[ModelInfo]> {
-        let models = self.cluster.models();
-        let Some(route) = self.shared.routing.route(name) else { return models };
+    pub(crate) fn models_for(&self, cluster: &dyn Cluster, name: &str) -> Arc<[ModelInfo]> {
+        let models = cluster.models();
+        let Some(route) = self.route(name) else { return models };
         if let Some(routed) = route.listed(&models) {
             return Arc::new([routed]);
         }
@@ -223,15 +218,15 @@ impl Gateway {
     }
 
     /// Whether a request for this listed model would be answered now, by a node or by a target.
-    pub fn is_ready(&self, model: &ModelInfo) -> bool {
-        let route = || self.shared.routing.route(model.name.as_str());
-        models::takes_requests(model) || route().is_some_and(|route| route.is_ready(&self.cluster.models()))
+    pub(crate) fn is_ready(&self, cluster: &dyn Cluster, model: &ModelInfo) -> bool {
+        let route = || self.route(model.name.as_str());
+        models::takes_requests(model) || route().is_some_and(|route| route.is_ready(&cluster.models()))
     }
 
     /// Returns how many jobs the targets of a model that no node serves can take now.
-    pub fn routed_capacity(&self, model: &str) -> usize {
-        let Some(route) = self.shared.routing.route(model) else { return 0 };
-        if route.own(&self.cluster.models()).is_some() {
+    pub fn capacity(&self, cluster: &dyn Cluster, model: &str) -> usize {
+        let Some(route) = self.route(model) else { return 0 };
+        if route.own(&cluster.models()).is_some() {
             return 0;
         }
         // Half of an upstream's concurrency stays free for callers who wait.
@@ -240,13 +235,11 @@ impl Gateway {
                 let free = upstream.capacity().saturating_sub(upstream.config().concurrency_max as usize / 2);
                 free.min(target.backoff.jobs_max(Instant::now()))
             }
-            None => self.cluster.sessions(&target.name).spare(),
+            None => cluster.sessions(&target.name).spare(),
         };
         route.stand_ins().map(capacity).max().unwrap_or_default()
     }
-}
 
-impl Routing {
     /// Adds the models that only a route provides to those of the cluster.
     pub fn models(&self, models: Arc<[ModelInfo]>) -> Arc<[ModelInfo]> {
         let mut all: Vec<_> =

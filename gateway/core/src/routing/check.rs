@@ -7,13 +7,13 @@ use futures_util::future::{BoxFuture, join_all};
 use lineside_client::TextCall;
 use lineside_gateway_upstream::config::{Protocol, TargetConfig};
 use lineside_wire::{
-    CallContext, Datatype, Fault, FaultCode, GenerateParams, InferParams, ModelInfo, ModelName, Parameters,
-    PayloadBuilder, Task, TensorHeader, TensorSpec, bytes_tensor,
+    CallContext, Datatype, Fault, FaultCode, GenerateParams, InferParams, InputMedia, ModelInfo, ModelName,
+    Parameters, PayloadBuilder, Task, TaskSpec, TensorHeader, TensorSpec, bytes_tensor,
 };
 use tokio::time::Instant;
 
-use super::{Attempt, Route, Target};
-use crate::{errors::invalid, gateway::Gateway, models::PredictKind};
+use super::{Attempt, Route, Routing, Target};
+use crate::{dispatch::Dispatcher, errors::invalid};
 
 /// A gray image of 64 by 64 pixels, as PNG.
 const IMAGE: &[u8] = include_bytes!("check.png");
@@ -31,25 +31,33 @@ pub struct TargetCheck {
 }
 
 /// Sends a test request with made-up input to each target of this upstream, or of all.
-pub fn check<'a>(
-    gateway: &'a Gateway,
+pub(crate) fn check<'a>(
+    routing: &'a Routing,
+    dispatcher: &'a Dispatcher,
     upstream: Option<&'a str>,
     deadline: Instant,
 ) -> BoxFuture<'a, Vec<TargetCheck>> {
     Box::pin(async move {
-        let table = gateway.shared.routing.table.load_full();
+        let table = routing.table.load_full();
         // One upstream's targets in turn, so that the check stays within its concurrency limit.
         let names =
             table.upstreams.iter().map(|upstream| Some(upstream.config().name.as_str())).chain([None]);
         let checks = names.filter(|name| upstream.is_none() || *name == upstream).map(|name| {
-            check_all(gateway, table.routes.values().map(|route| &**route).collect(), name, deadline)
+            check_all(
+                routing,
+                dispatcher,
+                table.routes.values().map(|route| &**route).collect(),
+                name,
+                deadline,
+            )
         });
         join_all(checks.collect::<Vec<_>>()).await.into_iter().flatten().collect()
     })
 }
 
 async fn check_all(
-    gateway: &Gateway,
+    routing: &Routing,
+    dispatcher: &Dispatcher,
     routes: Vec<&Route>,
     upstream: Option<&str>,
     deadline: Instant,
@@ -60,7 +68,8 @@ async fn check_all(
             if target.config.upstream.as_deref() != upstream {
                 continue;
             }
-            let attempt = Attempt { gateway, route, deadline, context: &context, hops: 0, is_job: false };
+            let attempt =
+                Attempt { routing, dispatcher, route, deadline, context: &context, hops: 0, is_job: false };
             let begun = Instant::now();
             let outcome = check_one(attempt, target).await.map_err(|fault| fault.message);
             let (model, target) = (route.model.clone(), target.config.clone());
@@ -71,14 +80,14 @@ async fn check_all(
 }
 
 async fn check_one(attempt: Attempt<'_>, target: &Target) -> Result<String, Fault> {
-    let models = attempt.gateway.cluster.models();
+    let models = attempt.dispatcher.cluster.models();
     let described = match &target.upstream {
         Some(upstream) => {
             let model = upstream.describe(&target.config.model, attempt.deadline).await;
             target.described(model.clone());
             model.map_err(|error| error.fault)?
         }
-        None => crate::models::find(&models, &target.name, None)?.clone(),
+        None => crate::cluster::models::find(&models, &target.name, None)?.clone(),
     };
     // Callers send what the route's model takes.
     let own = attempt.route.own(&models);
@@ -128,15 +137,14 @@ async fn infer(
     described: &ModelInfo,
 ) -> Result<String, Fault> {
     let task = model.tasks.iter().copied().find(|task| described.tasks.contains(task));
-    let document: Option<(&str, &[u8])> = match (task, PredictKind::of(model)) {
-        (Some(Task::Embed), _) => Some((Task::TEXT, b"Hello")),
-        (Some(Task::Predict), Some(PredictKind::Image)) => Some((Task::IMAGE, IMAGE)),
-        (Some(Task::Predict), Some(PredictKind::Text)) => Some((Task::DOCUMENT, b"Hello")),
-        (Some(Task::Predict), Some(PredictKind::Rerank)) => {
-            Some((Task::DOCUMENT, br#"{"query":"a","documents":["b"]}"#))
-        }
-        (Some(Task::Predict), Some(PredictKind::Table) | None) | (None, _) => None,
-    };
+    let document = task.and_then(|task| TaskSpec::of(model, task)).and_then(|spec| match spec.media {
+        InputMedia::Image => Some((Task::IMAGE, IMAGE)),
+        InputMedia::Text if spec.task == Task::Embed => Some((Task::TEXT, &b"Hello"[..])),
+        InputMedia::Text => Some((Task::DOCUMENT, b"Hello")),
+        InputMedia::Json => Some((Task::DOCUMENT, spec.example.as_bytes())),
+        // Its columns are not known here.
+        InputMedia::Table => None,
+    });
     let (task, inputs, done) = match document {
         Some((name, element)) => {
             let spec = TensorSpec { name: name.to_owned(), datatype: Datatype::Bytes, shape: vec![1] };

@@ -13,8 +13,11 @@ use lineside_jobs::{NewJob, Owner, Request};
 use lineside_wire::{Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attempt, Egress, Route, Source, Target, image_check};
-use crate::{body::Reservation, errors::invalid, worker_pool};
+use super::{Attempt, Route, Target, image_check};
+use crate::{
+    admission::egress::Egress, errors::invalid, flight::source::Source, time::unix_ms,
+    transport::body::Reservation, worker_pool,
+};
 
 /// Marks a job as an escalation: `REASON TARGET DECISION`. Jobs never keep a client's header of this name.
 const ESCALATION: HeaderName = HeaderName::from_static("x-lineside-escalation");
@@ -70,7 +73,7 @@ impl Escalation {
                 target.backoff.succeed();
                 target.count_answer(self.reason);
                 target.count_comparison(decision(&reply).await == self.decision);
-                let source = Source::of_reply(target, self.reason, &reply);
+                let source = Source::of_reply(&target.name, self.reason, &reply);
                 Ok((reply, room, source))
             }
             Err(miss) => {
@@ -147,12 +150,12 @@ pub(crate) async fn escalate(
         let prepared = target
             .upstream
             .is_none()
-            .then(|| attempt.route.prepared(request.params, &attempt.gateway.cluster.models()));
+            .then(|| attempt.route.prepared(request.params, &attempt.dispatcher.cluster.models()));
         match attempt.infer(target, prepared.as_ref().unwrap_or(request.params), request.payload).await {
             Ok(better) => {
                 target.count_answer(reason);
                 target.count_comparison(decision(&better.0).await == decision(&reply).await);
-                source = Source::of_reply(target, reason, &better.0);
+                source = Source::of_reply(&target.name, reason, &better.0);
                 (reply, room) = better;
             }
             Err(miss) => {
@@ -208,8 +211,7 @@ async fn submit(
     reason: Reason,
     reply: &InferReply,
 ) -> Option<String> {
-    let shared = &attempt.gateway.shared;
-    let store = shared.routing.jobs.get().and_then(Weak::upgrade)?;
+    let store = attempt.routing.jobs.get().and_then(Weak::upgrade)?;
     let mut stored = stored_request(request);
     let escalation = format!("{} {} {}", reason.name(), target.name, decision(reply).await);
     stored.headers.push((ESCALATION.to_string(), escalation));
@@ -217,7 +219,8 @@ async fn submit(
     let job = NewJob { owner: request.owner, model, request: stored, ..NewJob::default() };
     let deadline = attempt.deadline.min(Instant::now() + SUBMIT_WITHIN);
     // After a timeout the job is stored all the same, and only its id is not known.
-    let submitted = timeout_at(deadline, store.submit(job, shared.now_ms())).await.ok()?;
+    let submitted =
+        timeout_at(deadline, store.submit(job, unix_ms(attempt.routing.clock.now()))).await.ok()?;
     let problem = submitted.as_ref().err().map(|error| format!("its jobs cannot be stored: {error}"));
     if problem.is_some() {
         target.count_failure();

@@ -5,7 +5,8 @@ use std::{slice, sync::Arc};
 use lineside_gateway_upstream::{UpstreamError, UpstreamFailure, config::Reason, is_context_fault};
 use lineside_wire::{Executed, Fault, FaultCode};
 
-use super::{Egress, Route, Target};
+use super::{Route, Target};
+use crate::admission::egress::Egress;
 
 /// Why a target gave no usable response.
 #[derive(Debug)]
@@ -174,9 +175,11 @@ impl<'a> Fallback<'a> {
 
 #[cfg(test)]
 mod tests {
+    use lineside_certs::Clock;
     use lineside_gateway_upstream::config::{RouteConfig, RoutingConfig, TargetConfig, UpstreamConfig};
 
     use super::{super::Routing, *};
+    use crate::config::{GatewayConfig, LiveConfig};
 
     /// A route whose targets are `UPSTREAM/MODEL` or `MODEL`.
     fn route(targets: &[(&str, &[Reason])]) -> Arc<Route> {
@@ -193,7 +196,10 @@ mod tests {
         };
         let route =
             RouteConfig { model: "part".parse().unwrap(), targets: targets.iter().map(target).collect() };
-        Routing::new(&RoutingConfig { upstreams: vec![hq], routes: vec![route] }).route("part").unwrap()
+        let routing = RoutingConfig { upstreams: vec![hq], routes: vec![route] };
+        Routing::new(LiveConfig::new(GatewayConfig { routing, ..GatewayConfig::default() }), Clock::system())
+            .route("part")
+            .unwrap()
     }
 
     /// Returns the targets that were tried, with their reasons, and the caller's fault.

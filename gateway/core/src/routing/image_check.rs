@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lineside_client::InferReply;
 use lineside_wire::{
-    Executed, Fault, FaultCode, PayloadBuilder,
+    Executed, Fault, FaultCode, PayloadBuilder, Verdict,
     image_check::{CheckState, ImageLimits, ImageReport},
+    summary::{PredictionView, VerdictWords},
 };
 use serde::Deserialize;
 use tokio::time::timeout_at;
@@ -15,11 +16,7 @@ use super::{
     Attempt, Target,
     escalation::{document, input},
 };
-use crate::{
-    errors::invalid,
-    observe::{self, Verdict, Words},
-    worker_pool,
-};
+use crate::{errors::invalid, worker_pool};
 
 /// The check of a request that the edge has not answered.
 pub(crate) struct StandInCheck {
@@ -40,7 +37,7 @@ impl StandInCheck {
         payload: &PayloadBuilder,
     ) -> Result<(), Fault> {
         let Some(limits) = self.limits.take() else { return Ok(()) };
-        let (cluster, image) = (Arc::clone(&attempt.gateway.cluster), input(payload));
+        let (cluster, image) = (Arc::clone(&attempt.dispatcher.cluster), input(payload));
         // Always in the pool: a small file can hold a large image.
         let measured = worker_pool::run(usize::MAX, move || cluster.measure_image(&image));
         let late =
@@ -59,14 +56,18 @@ impl StandInCheck {
         if !self.checks_crops {
             return Ok(());
         }
-        let (document, models) = (document(reply), attempt.gateway.models_for(attempt.route.model.as_str()));
+        let (document, models) = (
+            document(reply),
+            attempt.routing.models_for(&*attempt.dispatcher.cluster, attempt.route.model.as_str()),
+        );
         let (name, version) = (attempt.route.model.clone(), reply.result.version);
         let may_pass = worker_pool::run(document.len(), move || {
-            let (words, mut may_pass) = (Words::of(&models, name.as_str(), version), false);
-            let read = observe::each_part(&document, |part, _| {
-                may_pass |= !matches!(part.verdict(&words, false), Verdict::Nok | Verdict::None);
+            let Ok(whole) = PredictionView::parse(&document) else { return true };
+            let (words, mut may_pass) = (VerdictWords::of(&models, name.as_str(), version), false);
+            whole.each_part(&document, &mut |part, _| {
+                may_pass |= !matches!(part.verdict(words, false), Verdict::Nok | Verdict::None);
             });
-            may_pass || read.is_err()
+            may_pass
         });
         if !may_pass.await {
             return Ok(());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::timeouts::{Streak, TIMEOUTS_MAX, WAIT_MIN};
+use crate::cluster::timeouts::{Streak, TIMEOUTS_MAX, WAIT_MIN};
 
 /// A call is overdue after so many times the longest known run time.
 const OVERDUE_TIMES: u32 = 3;

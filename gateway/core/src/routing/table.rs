@@ -17,8 +17,8 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{ModelInfo, ModelName, ModelState, Task, image_check::ImageLimits};
 
-use super::{Egress, Source, backoff::JobBackoff, catalog::Description, run_times::RunTimes};
-use crate::models;
+use super::{backoff::JobBackoff, catalog::Description, run_times::RunTimes};
+use crate::{admission::egress::Egress, cluster::models, flight::source::Source};
 
 #[derive(Default)]
 pub(super) struct RouteTable {
@@ -184,7 +184,7 @@ impl Route {
     pub(crate) fn image_limits(&self, models: &[ModelInfo]) -> Option<ImageLimits> {
         let known = self.image_limits.load().as_deref().copied();
         let Some(own) = self.own(models) else { return known };
-        let limits = ImageLimits::of(own);
+        let limits = own.image_limits();
         if limits != known {
             self.image_limits.store(limits.map(Arc::new));
         }

@@ -1,5 +1,6 @@
 //! JSON Schemas of stations, for the OpenRPC and the OpenAPI document.
 
+use lineside_wire::TriggerKind;
 use serde_json::{Value, json};
 
 /// All of them, by name. They refer only to each other.
@@ -27,7 +28,7 @@ pub fn station_schemas() -> Value {
                 "member": of("string", "The member that runs it."),
                 "model": of("string", "Its model or pipeline."),
                 "running": of("boolean", "Whether that member reports it as running."),
-                "trigger": of("string", "call, timer, modbus-server or modbus-client."),
+                "trigger": of("string", TriggerKind::NAMES),
                 "state": of("string", "idle, acquiring, inferring or stopped."),
                 "counts": of("object", "Since its start: triggers, ok, nok, errors and missed."),
                 "last": or_null("object", "The last result, without its prediction."),

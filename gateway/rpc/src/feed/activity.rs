@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_gateway_core::metrics::{STEPS, Totals, longest};
+use lineside_gateway_core::telemetry::metrics::{STEPS, Totals, longest};
 use lineside_wire::{ModelActivity, ModelName};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use lineside_gateway_core::management::{Reading, Usage};
+use lineside_gateway_core::cluster::management::{Reading, Usage};
 use lineside_wire::NodeId;
 use serde::Serialize;
 use tokio::time::{Duration, Instant};
@@ -77,7 +77,7 @@ impl Machines {
 
 #[cfg(test)]
 mod tests {
-    use lineside_gateway_core::management::Resources;
+    use lineside_gateway_core::cluster::management::Resources;
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use lineside_certs::{ApiKeyId, ApiKeyRow, ApiKeyState, KeyRole};
 use lineside_gateway_core::{
-    auth::{Caller, KeyRequest},
-    management::Management,
-    shared::Shared,
+    admission::auth::{Caller, KeyRequest},
+    cluster::management::Management,
+    gateway::shared::Shared,
 };
 use lineside_wire::{API_KEY_LOCAL_ONLY, Fault, FaultCode};
 use serde::Deserialize;
@@ -40,7 +40,7 @@ pub struct RevokeParams {
 
 pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
     let rows = authority(shard)?.keys().await?;
-    let bounds = shard.shared.delegation(caller);
+    let bounds = shard.shared.auth.delegation(caller);
     let listed = |row: &ApiKeyRow| {
         let (methods, local_only) = split(&row.methods);
         let mut key = json!(row);
@@ -65,6 +65,7 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
     let is_locked = authority.is_authority_locked().await;
     let (order, end) = shard
         .shared
+        .auth
         .delegation(caller)
         .with_ca_locked(is_locked)
         .order(request)
@@ -85,7 +86,7 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
 
 pub(super) async fn revoke(shard: &Shard, caller: &Caller, params: &RevokeParams) -> Result<Value, Fault> {
     let authority = authority(shard)?;
-    let (rows, bounds) = (authority.keys().await?, shard.shared.delegation(caller));
+    let (rows, bounds) = (authority.keys().await?, shard.shared.auth.delegation(caller));
     // The text is not repeated: it may be a whole key.
     let row = rows.iter().find(|row| row.id.to_string() == params.id && bounds.sees(row));
     let row = row.ok_or_else(|| invalid("id: there is no key with this id; keys.list shows them"))?;
@@ -114,8 +115,8 @@ fn authority(shard: &Shard) -> Result<&dyn Management, Fault> {
 
 /// Waits until this gateway accepts a key, or rejects it, so that the caller's next request sees the change.
 async fn until_in_force(shared: &Shared, id: ApiKeyId, is_valid: bool) {
-    let mut changes = shared.keys_changed.subscribe();
-    let in_force = changes.wait_for(|_| shared.key_of(id.0).is_some() == is_valid);
+    let mut changes = shared.auth.keys_changed.subscribe();
+    let in_force = changes.wait_for(|_| shared.auth.key_of(id.0).is_some() == is_valid);
     drop(timeout(IN_FORCE_TIMEOUT, in_force).await);
 }
 

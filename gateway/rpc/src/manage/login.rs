@@ -5,10 +5,10 @@ use http::{StatusCode, header};
 use hyper::body::Body as _;
 use lineside_certs::ApiKeyId;
 use lineside_gateway_core::{
-    auth::{Caller, Permission, Who},
+    admission::auth::{Caller, Permission, Who},
     errors::Rejection,
     request_context::RequestContext,
-    response::HttpResponse,
+    transport::response::HttpResponse,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
         }
         let (json, _room) = ctx.json().await?;
         let Body { code } = serde_json::from_slice(&json).map_err(|_| malformed())?;
-        let session = ctx.shared().log_in(&code, ctx.caller.address)?;
+        let session = ctx.shared().auth.log_in(&code, ctx.caller.address)?;
         Ok(HttpResponse::json(StatusCode::OK, &session))
     })
 }
@@ -50,13 +50,13 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
 pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
     let shared = &shard.shared;
     let (kind, key) = match &caller.who {
-        Who::Key(key) if shared.is_login(key) => ("login", Some(key)),
+        Who::Key(key) if shared.auth.is_login(key) => ("login", Some(key)),
         Who::Key(key) => ("key", Some(key)),
         Who::Certificate(_) => ("certificate", None),
         Who::Anonymous | Who::Internal { .. } => ("anonymous", None),
     };
     let members = shard.cluster.members();
-    let may_manage = shared.allows(caller, Permission::Keys, None);
+    let may_manage = shared.auth.allows(caller, Permission::Keys, None);
     let hosts = present(&members).filter(|member| may_manage && member.authority);
     let hosts: Vec<_> = hosts.map(|host| json!({"name": host.name, "http": host.http})).collect();
     let here = may_manage && shard.cluster.management().is_some_and(|management| management.has_authority());
@@ -67,7 +67,7 @@ pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
         "id": key.map(|key| ApiKeyId(*key.id).to_string()),
         "expires": key.and_then(|key| key.expires),
         "models": key.map_or_else(|| vec!["*".to_owned()], |key| key.models.clone()),
-        "may": shared.rights_of(caller),
+        "may": shared.auth.rights_of(caller),
         "local_only": caller.is_local_only(),
         "keys": {"here": here, "hosts": hosts},
     })

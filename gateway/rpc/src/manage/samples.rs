@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lineside_gateway_core::{
-    auth::{Caller, Permission},
+    admission::auth::{Caller, Permission},
     cluster::PushOptions,
 };
 use lineside_wire::{Fault, ModelState};
@@ -44,7 +44,7 @@ static SAMPLES: [Sample; 3] = [
 /// Pushes the samples whose names are free, and waits until they serve. The call's deadline ends the wait.
 pub(super) async fn install(shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
     for sample in &SAMPLES {
-        shard.shared.may(caller, Permission::Push, Some(sample.name))?;
+        shard.shared.auth.may(caller, Permission::Push, Some(sample.name))?;
     }
     let mut installed = Vec::new();
     for sample in &SAMPLES {

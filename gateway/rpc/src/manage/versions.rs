@@ -1,6 +1,6 @@
 //! `models.history` and `models.rollback`.
 
-use lineside_gateway_core::auth::{Caller, Permission};
+use lineside_gateway_core::admission::auth::{Caller, Permission};
 use lineside_wire::{
     DesiredVersion, Fault, FaultCode, HistoryEntry, MembersResult, ModelInfo, ModelName, ModelState,
     ModelVersion, RolloutState, VersionState,
@@ -35,7 +35,7 @@ pub(super) async fn history(
         Fault::new(FaultCode::ModelNotFound, format!("no member that distributes models has had {model}"))
     })?;
     let members = shard.cluster.members();
-    let sees_machines = shard.shared.allows(caller, Permission::Cluster, None);
+    let sees_machines = shard.shared.auth.allows(caller, Permission::Cluster, None);
     let versions = record.versions.iter().rev().map(|entry| {
         let (state, nodes) = state(entry, &model, &members);
         json!({
@@ -47,7 +47,7 @@ pub(super) async fn history(
         })
     });
     // It names keys and their addresses.
-    let sees_authors = shard.shared.allows(caller, Permission::Push, Some(model.as_str()));
+    let sees_authors = shard.shared.auth.allows(caller, Permission::Push, Some(model.as_str()));
     let history = record.history.iter().rev().map(|HistoryEntry { at_ms, action, version, by, .. }| {
         let by = if sees_authors { by.as_str() } else { "" };
         json!({"at_ms": at_ms, "action": action.as_str(), "version": version, "by": by})

@@ -5,13 +5,13 @@ use std::{borrow::Cow, sync::Arc};
 use bytes::Bytes;
 use lineside_gateway_api::fields::RPC_FIELDS;
 use lineside_gateway_core::{
+    flight::source::Source,
     inference::{
         Field, FinishedGeneration, Generation, GenerationOptions, GenerationRequest, MESSAGES_FIELDS,
         PROMPT_FIELDS, Prompt,
     },
-    lenient::repair_surrogates,
+    json::lenient::repair_surrogates,
     request_log::LoggedRequest,
-    routing::Source,
 };
 use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall};
 use serde::{Deserialize, Serialize};

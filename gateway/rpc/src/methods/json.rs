@@ -13,17 +13,17 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_api::oip::{self, InferRequest};
 use lineside_gateway_core::{
-    auth::{Caller, Cost},
-    body::Reservation,
-    errors::Rejection,
-    explain::Flight,
-    headers,
-    inference::{Envelope, IgnoredFields, Inference, InferenceError, Inferred},
+    admission::{auth::Caller, limit::Cost},
+    cluster::deadline::shorter,
+    dispatch::{InferenceError, Inferred},
+    endpoints,
+    errors::{Rejection, has_run},
+    flight::Flight,
+    inference::{Envelope, IgnoredFields, Inference},
     request_context::RequestContext,
-    request_log::{LoggedRequest, RequestOutcome},
-    response::HttpResponse,
-    route,
-    shared::{has_run, shorter},
+    request_log::LoggedRequest,
+    telemetry::recent::RequestOutcome,
+    transport::{body::Reservation, headers, response::HttpResponse},
     worker_pool,
 };
 use lineside_wire::{CallContext, Fault, FaultCode};
@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     discover,
-    jsonrpc::{self, Call, Document, Id, Outcome},
+    jsonrpc::{self, Body, Call, Id, Outcome},
     services::Shard,
     socket::{Out, Outbox},
 };
@@ -57,7 +57,8 @@ pub fn answer<'a>(
     Box::pin(async move {
         let (bytes, room) = ctx.json().await?;
         let _permit = ctx.enter()?;
-        let document = Document::read(&bytes);
+        let body = Body::read(bytes).await;
+        let document = body.document();
         let mut context =
             RpcContext::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
         context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
@@ -67,7 +68,7 @@ pub fn answer<'a>(
         context.paid = AtomicBool::new(true);
         let answered = document.answer(|call| context.call(call)).await;
         // The request is no longer held, so the answer may take its room.
-        drop((bytes, room));
+        drop((body, room));
         let mut answer = match answered {
             Some(json) => {
                 let room = context.room(json.len())?;
@@ -208,7 +209,7 @@ impl RpcContext<'_> {
             self.shard.charge(self.caller, Cost::ONE)?;
             table::find(&call.method, self.wire)?
         };
-        let _permit = self.shard.shared.enter(self.caller.charged)?;
+        let _permit = self.shard.shared.capacity.enter(self.caller.charged)?;
         self.run(row, &call).await
     }
 
@@ -255,7 +256,7 @@ impl RpcContext<'_> {
     fn logged(&self, call: &Call<'_>) -> LoggedRequest {
         let own = call.id.map_or("", |id| id.get()).trim_matches('"');
         let own: String = own.chars().take(ID_CHARS_MAX).collect();
-        let route = if self.wire == Wire::Socket { route::RPC_SOCKET } else { route::RPC };
+        let route = if self.wire == Wire::Socket { endpoints::RPC_SOCKET } else { endpoints::RPC };
         LoggedRequest::new(format!("{}/{own}", self.id), route, self.arrived)
     }
 
@@ -315,7 +316,7 @@ impl RpcContext<'_> {
         }
         let (request, id, wants) = request.into_parts();
         let outcome = self.inference(call, logged, &extra).infer(request).await;
-        let Inferred { reply, mut room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        let Inferred { reply, mut room, flight, .. } = outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
         drop(made);
         let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);

@@ -5,7 +5,7 @@ mod params;
 mod records;
 
 use lineside_certs::roles;
-use lineside_gateway_core::{auth::Permission, cluster::Order, inference::TaskRoute};
+use lineside_gateway_core::{admission::auth::Permission, cluster::Order, inference::TaskRoute};
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
@@ -439,7 +439,7 @@ mod tests {
     use lineside_wire::Role;
 
     use super::*;
-    use lineside_gateway_core::{auth::Origin, config::GatewayConfig, shared::Shared};
+    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig, gateway::shared::Shared};
 
     fn certificate(role: Role) -> Arc<PeerIdentity> {
         Arc::new(PeerIdentity {
@@ -462,8 +462,8 @@ mod tests {
             for role in Role::ALL {
                 let Some(permission) = row.permission else { continue };
                 let shown = Origin { certificate: Some(certificate(role)), address: [10, 0, 0, 7].into() };
-                let caller = shared.caller(&shown, &HeaderMap::new()).unwrap();
-                let may = shared.may(&caller, permission, None).is_ok();
+                let caller = shared.auth.caller(&shown, &HeaderMap::new()).unwrap();
+                let may = shared.auth.may(&caller, permission, None).is_ok();
                 assert_eq!(may, roles::may(role, row.name), "{role} {}", row.name);
             }
         }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use lineside_gateway_api::{openai::EmbeddingsRequest, predict::PredictRequest, rerank::RerankRequest};
 use lineside_gateway_core::{
+    endpoints::RerankApi,
     errors::invalid,
     inference::{TaskBody, TaskRoute},
     request_log::LoggedRequest,
-    route::RerankApi,
     worker_pool,
 };
 use serde_json::value::RawValue;

@@ -1,10 +1,9 @@
 //! `upstreams.check`: a test request to each target of this gateway's routes.
 
 use lineside_gateway_core::{
-    auth::Caller,
+    admission::auth::Caller,
     gateway::Gateway,
-    routing,
-    upstream_report::{CheckParams, CheckResult, CheckRow},
+    routing::report::{CheckParams, CheckResult, CheckRow},
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
@@ -32,6 +31,6 @@ pub(super) async fn check(
         return Err(Fault::new(FaultCode::InvalidParams, text));
     }
     // Boxed, so that the futures of all other calls stay small.
-    let checks = routing::check(gateway, wanted, deadline).await;
+    let checks = gateway.check_targets(wanted, deadline).await;
     Ok(CheckResult { checks: checks.into_iter().map(CheckRow::from).collect() })
 }

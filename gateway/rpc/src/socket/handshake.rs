@@ -3,7 +3,11 @@
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, request::Parts};
-use lineside_gateway_core::{errors::Rejection, headers::API_KEY, proxies::FORWARDED_FOR, routing::Egress};
+use lineside_gateway_core::{
+    admission::egress::Egress,
+    errors::Rejection,
+    transport::{headers::API_KEY, proxies::FORWARDED_FOR},
+};
 
 /// The one version of the protocol that there is.
 const VERSION: &str = "13";

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use lineside_gateway_core::body::{MemoryBudget, Reservation};
+use lineside_gateway_core::transport::body::{MemoryBudget, Reservation};
 use lineside_wire::Fault;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},

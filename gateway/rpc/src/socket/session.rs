@@ -11,8 +11,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::HeaderMap;
 use lineside_gateway_core::{
-    auth::{Caller, Cost, Origin},
-    body::Reservation,
+    admission::{
+        auth::{Caller, Origin},
+        limit::Cost,
+    },
+    transport::body::Reservation,
 };
 use lineside_gateway_jobs::feed::Feed;
 use lineside_wire::{BATCH_ENTRIES_MAX, Empty, Fault, FaultCode, gateway_method, method};
@@ -29,9 +32,9 @@ use super::{
     watch::{Subject, Watch},
 };
 use crate::{
-    jsonrpc::{self, Call, Document, Id, Outcome},
-    methods,
+    jsonrpc::{self, Body, Call, Document, Id, Outcome},
     methods::{
+        self,
         json::{Json, RpcContext},
         table::{self, JOBS_SUBSCRIBE, Method, Wire},
     },
@@ -103,7 +106,8 @@ impl Session {
     /// Its subscriptions are served here too, after the answer that names them.
     pub(super) async fn answer(self: Arc<Self>, text: Bytes, room: Reservation, begins: oneshot::Sender<()>) {
         let SocketClient { shard, timeout, traceparent, affinity, .. } = &self.asking;
-        let document = Document::read(&text);
+        let (bytes, body) = (text.len() as u64, Body::read(text).await);
+        let document = body.document();
         let Ok(places) = self.places.acquire_many(places(&document)).await else { return };
         // The reader goes on when this task first gives way, and then every call is known by its id: a shard has one thread.
         let _reader_is_there = begins.send(());
@@ -117,12 +121,12 @@ impl Session {
             (*timeout, traceparent.clone(), affinity.clone());
         context.id.clone_from(&self.asking.id);
         context.items = Some(self.outbox.clone());
-        let cost = Cost { calls: 0, bytes: text.len() as u64, model: None };
+        let cost = Cost { calls: 0, bytes, model: None };
         let refused = shard.charge(&caller, cost).err();
         let watches = Mutex::default();
         let answered = document.answer(|call| self.call(&context, refused.as_ref(), &watches, call)).await;
         // The message is no longer held, so the answer may take its room.
-        drop((text, room));
+        drop((body, room));
         if let Some(json) = answered {
             let out = match context.room(json.len()) {
                 Ok(room) => Out::Text(json, Some(room)),
@@ -143,7 +147,7 @@ impl Session {
     /// Its key was revoked, or has ended, since the connection was opened.
     pub(super) fn caller(&self) -> Result<Caller, Fault> {
         let SocketClient { shard, origin, shown, .. } = &self.asking;
-        let caller = shard.shared.caller(origin, shown);
+        let caller = shard.shared.auth.caller(origin, shown);
         caller.map_err(|rejection| Fault::new(FaultCode::PermissionDenied, rejection.message()))
     }
 

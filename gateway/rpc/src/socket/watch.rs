@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_gateway_core::auth::Caller;
+use lineside_gateway_core::admission::auth::Caller;
 use lineside_gateway_jobs::feed::Feed;
 use lineside_wire::{Fault, gateway_method, method};
 use serde::Serialize;

@@ -1,26 +1,16 @@
 //! Inference.
 
-use lineside_wire::{Datatype, RANK_MAX, TENSORS_MAX};
+use lineside_wire::{RANK_MAX, TENSORS_MAX};
 use serde_json::{Value, json};
 
 use super::{count, named, text};
 
 pub(super) fn schemas() -> Value {
     json!({
-        "Datatype": {"enum": Datatype::ALL.map(Datatype::as_str)},
         "Shape": {
             "type": "array",
             "items": {"type": "integer", "minimum": 0},
             "maxItems": RANK_MAX,
-        },
-        "TensorSpec": {
-            "type": "object",
-            "required": ["name", "datatype", "shape"],
-            "properties": {
-                "name": text("The tensor's name in the model."),
-                "datatype": named("Datatype"),
-                "shape": {"type": "array", "items": {"type": "integer", "minimum": -1}},
-            },
         },
         "Parameters": {
             "type": "object",

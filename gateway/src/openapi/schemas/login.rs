@@ -11,13 +11,5 @@ pub(super) fn schemas() -> Value {
             "additionalProperties": false,
             "examples": [{"code": "lsc_0123456789abcdef0123456789abcdef"}],
         },
-        "LoginSession": {
-            "type": "object",
-            "required": ["key", "expires"],
-            "properties": {
-                "key": {"type": "string", "description": "Used like an API key."},
-                "expires": {"type": "integer", "description": "In seconds since 1970."},
-            },
-        },
     })
 }

@@ -1,7 +1,7 @@
 //! What goes in and comes out, as JSON Schema 2020-12.
 //!
-//! Most schemas follow from the types that are sent. Those of the other members' types, and of what is read piece by piece,
-//! are written by hand, one file for each topic; [`written`](super::written) refers to them from types.
+//! Schemas follow from the types that are sent. What has no such type is written by hand, one file for each topic: requests
+//! that are read field by field, and JSON that nodes or other members write.
 
 mod batches;
 mod generate;
@@ -15,21 +15,21 @@ mod repository;
 mod rerank;
 mod responses;
 mod stations;
-mod statistics;
 mod texts;
 mod tokenize;
 
 use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rerank as rerank_api, rest};
-use lineside_gateway_core::{errors, health, shared_memory};
+use lineside_gateway_core::{
+    admission::auth::Session, cluster::PushedModel, endpoints::health, errors, json::schema,
+    transport::shared_memory,
+};
 use lineside_gateway_jobs as jobs;
-use schemars::{Schema, generate::SchemaSettings, transform::RecursiveTransform};
+use lineside_gateway_records as records;
 use serde_json::{Map, Value, json};
 
 /// Every schema by name.
 pub(super) fn schemas() -> Map<String, Value> {
-    let settings = SchemaSettings::draft2020_12()
-        .with(|settings| settings.definitions_path = "/components/schemas".into())
-        .with_transform(RecursiveTransform(plain));
+    let settings = schema::settings();
     let mut taken = settings.clone().into_generator();
     taken.subschema_for::<rest::IndexRequest>();
     taken.subschema_for::<rest::LogChange>();
@@ -67,6 +67,10 @@ pub(super) fn schemas() -> Map<String, Value> {
     given.subschema_for::<shared_memory::RegionStatus>();
     given.subschema_for::<rest::Done<'_>>();
     given.subschema_for::<rest::LogSettings>();
+    given.subschema_for::<Session>();
+    given.subschema_for::<PushedModel>();
+    given.subschema_for::<records::Found>();
+    given.subschema_for::<records::Counted>();
     let mut all = taken.take_definitions(true);
     all.extend(given.take_definitions(true));
     let written = [
@@ -83,49 +87,13 @@ pub(super) fn schemas() -> Map<String, Value> {
         rerank::schemas(),
         responses::schemas(),
         stations::schemas(),
-        statistics::schemas(),
         texts::schemas(),
         tokenize::schemas(),
     ];
     for topic in written {
-        let Value::Object(topic) = topic else { unreachable!("each topic is written as an object") };
-        all.extend(topic);
+        schema::add_written(&mut all, topic);
     }
     all
-}
-
-/// Takes out what says nothing to a client: the width of a number, the lines of a comment, and null where something is
-/// left out.
-fn plain(schema: &mut Schema) {
-    schema.remove("format");
-    if let Some(Value::String(about)) = schema.get_mut("description") {
-        *about = about.replace('\n', " ");
-    }
-    let required = schema.get("required").cloned().unwrap_or_default();
-    let required = |name: &String| required.as_array().is_some_and(|all| all.iter().any(|one| one == name));
-    let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
-    let optional = properties.iter_mut().filter(|(name, _)| !required(name));
-    for property in optional.filter_map(|(_, property)| property.as_object_mut()) {
-        if property.get("default").is_some_and(Value::is_null) {
-            property.remove("default");
-        }
-        if let Some(Value::Array(types)) = property.get_mut("type") {
-            types.retain(|one| one != "null");
-            if let [only] = &types[..] {
-                let only = only.clone();
-                property.insert("type".to_owned(), only);
-            }
-        }
-        // The form of an optional type with a name of its own: that, or null.
-        if let Some(Value::Array(mut forms)) = property.remove("anyOf") {
-            forms.retain(|form| form["type"] != "null");
-            if let [Value::Object(only)] = &mut forms[..] {
-                property.append(only);
-            } else {
-                property.insert("anyOf".to_owned(), forms.into());
-            }
-        }
-    }
 }
 
 /// Another schema, by its name.

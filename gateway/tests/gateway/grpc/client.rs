@@ -16,9 +16,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{net::TcpStream, task::JoinSet};
 use tonic::{Code, Status, body::Body, codegen::Service};
 
-use super::inference::{
-    InferParameter, ModelInferRequest, grpc_inference_service_client::GrpcInferenceServiceClient,
-    infer_parameter::ParameterChoice, model_infer_request::InferInputTensor,
+use super::{
+    generated::grpc_inference_service_client::GrpcInferenceServiceClient,
+    inference::{
+        InferParameter, ModelInferRequest, infer_parameter::ParameterChoice,
+        model_infer_request::InferInputTensor,
+    },
 };
 use crate::gate::Gate;
 

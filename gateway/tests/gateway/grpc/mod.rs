@@ -1,5 +1,6 @@
 //! The gRPC service over real sockets, with the gateway's made-up cluster behind it.
 
+use lineside_gateway_grpc::messages as inference;
 
 #[allow(
     clippy::all,
@@ -11,7 +12,7 @@
 )]
 #[rustfmt::skip]
 #[path = "generated/inference.rs"]
-mod inference;
+mod generated;
 
 mod client;
 mod infer;

@@ -1,12 +1,11 @@
 //! Every method with a key that does not allow it: whatever is added is refused here, or named as open.
 
-use std::time::SystemTime;
-
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, Authority, Trust};
 use lineside_gateway::{GatewayConfig, KeysMode};
+use lineside_wire::wall_clock;
 use tonic::{Code, body::Body, codegen::Service as _};
 
 use super::client::Client;
@@ -71,7 +70,7 @@ async fn call(client: &mut Client, method: &str, key: Option<&str>) -> (Code, St
 /// A key that allows this method alone, known to the gate.
 fn key(gate: &Gate, method: &str) -> String {
     let home = tempfile::tempdir().unwrap();
-    let now = SystemTime::now();
+    let now = wall_clock();
     let authority = Authority::create(&home.path().join("ca"), "plant 2", now).unwrap();
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
@@ -82,7 +81,7 @@ fn key(gate: &Gate, method: &str) -> String {
         burst: None,
     };
     let key = authority.create_key(&order, now).unwrap().to_string();
-    gate.shared.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
+    gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
     key
 }
 

@@ -1,13 +1,11 @@
 //! Many requests on one stream.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, SystemTime},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures_util::{Stream, stream};
 use lineside_certs::{ApiKeyOrder, Authority, Trust, WholeApiKey};
 use lineside_gateway::{GatewayConfig, KeysMode};
+use lineside_wire::wall_clock;
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Request, Streaming};
 
@@ -232,10 +230,10 @@ async fn a_stream_needs_a_key_like_any_call() {
 async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
     let gate = Gate::open();
     let home = tempfile::tempdir().unwrap();
-    let authority = Authority::create(&home.path().join("ca"), "plant 2", SystemTime::now()).unwrap();
+    let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
     let tell = || {
         let trust = Trust::own(&authority.trust().unwrap()).unwrap();
-        gate.shared.set_keys(trust.keys().to_vec());
+        gate.shared.auth.set_keys(trust.keys().to_vec());
     };
     let order = ApiKeyOrder {
         name: "press-7".to_owned(),
@@ -245,7 +243,7 @@ async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
         rate: None,
         burst: None,
     };
-    let key = authority.create_key(&order, SystemTime::now()).unwrap().to_string();
+    let key = authority.create_key(&order, wall_clock()).unwrap().to_string();
     tell();
     let client = Client::of(&gate).await;
     let mut request = Request::new(byte("add", 1));
@@ -263,7 +261,7 @@ async fn a_stream_answers_a_key_only_as_long_as_it_is_valid() {
     talk.send(byte("add", 2)).await;
     assert_eq!(code(talk.answer().await), Some(ParameterChoice::StringParam("PERMISSION_DENIED".to_owned())));
     let id = key.parse::<WholeApiKey>().unwrap().id();
-    authority.revoke_key(id, SystemTime::now()).unwrap().unwrap();
+    authority.revoke_key(id, wall_clock()).unwrap().unwrap();
     tell();
     talk.send(byte("echo", 3)).await;
     assert_eq!(code(talk.answer().await), Some(ParameterChoice::StringParam("UNAUTHENTICATED".to_owned())));

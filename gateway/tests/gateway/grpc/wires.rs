@@ -12,7 +12,7 @@ use serde_json::{Value, json, value::RawValue};
 use super::client::{Client, raw};
 use crate::{
     gate::{Gate, config},
-    mesh::{Floor, infer},
+    mesh::{TestCluster, infer},
 };
 
 /// A model of the made-up cluster that gives back its inputs.
@@ -25,7 +25,7 @@ const CASES: u32 = 64;
 struct Wires {
     gate: Gate,
     grpc: Client,
-    floor: Floor,
+    cluster: TestCluster,
 }
 
 /// What came back: name, datatype, shape, bytes.
@@ -65,7 +65,7 @@ impl Wires {
     async fn open() -> Self {
         let gate = Gate::open();
         let grpc = Client::of(&gate).await;
-        Self { gate, grpc, floor: Floor::new(config()) }
+        Self { gate, grpc, cluster: TestCluster::new(config()) }
     }
 
     async fn rest_binary(&self, tensors: &[Tensor]) -> Came {
@@ -135,7 +135,7 @@ impl Wires {
     }
 
     async fn quic(&self, tensors: &[Tensor]) -> Came {
-        let reply = self.floor.call(infer(ECHO, tensors)).await.unwrap();
+        let reply = self.cluster.call(infer(ECHO, tensors)).await.unwrap();
         let result: InferResult = decode_part(&reply.result).unwrap();
         sent(&split_tensors(result.outputs, &reply.payload).unwrap())
     }

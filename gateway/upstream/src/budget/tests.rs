@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, wall_clock};
 use proptest::prelude::*;
 use tempfile::TempDir;
 use tokio::{task::JoinSet, time::sleep};
@@ -298,7 +298,7 @@ async fn a_budget_without_limits_writes_no_file() {
     let (budgets, directory) = (Arc::new(Budgets::default()), TempDir::new().unwrap());
     let budget = budgets.of(&UpstreamConfig::default());
     let host = Host { node: NodeId::from_bytes([0; 16]), name: "a".to_owned(), is_founder: true };
-    budgets.open(directory.path(), host, SystemTime::now);
+    budgets.open(directory.path(), host, wall_clock);
     drop(budget.reserve(ONE).await.unwrap());
     budgets.close().await;
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);

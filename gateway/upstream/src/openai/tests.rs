@@ -12,10 +12,14 @@ use super::{
     completion::{Expected, Reasoning},
     embeddings,
     errors::ResponseError,
-    fuzzing, is_context_error, is_context_fault, models,
+    fuzzing, models,
     request::{self, BUDGET_MAX_TOKENS, Target},
 };
-use crate::{UpstreamFailure, config::Protocol};
+use crate::{
+    UpstreamFailure,
+    config::Protocol,
+    context_overflow::{is_context_error, is_context_fault},
+};
 
 const OPENAI: Target<'_> = Target {
     protocol: Protocol::OpenAi,

@@ -3,11 +3,14 @@
 mod failures;
 mod protocols;
 
-use lineside_wire::{Datatype, Tensor, join_tensors};
+use lineside_wire::{Datatype, InferParams, PayloadBuilder, Tensor, join_tensors};
 use serde_json::json;
 
 use super::*;
-use crate::mock::{MockResponse, forwarding};
+use crate::{
+    Forwarding, UpstreamReply,
+    mock::{MockResponse, forwarding},
+};
 
 fn request(tensors: &[Tensor]) -> (InferParams, PayloadBuilder) {
     let (inputs, payload) = join_tensors(tensors);

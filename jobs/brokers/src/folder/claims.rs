@@ -191,13 +191,13 @@ mod tests {
     use super::*;
 
     /// Two members at one folder, while time passes.
-    struct Floor {
+    struct Fixture {
         place: tempfile::TempDir,
         now: Instant,
         beats: u32,
     }
 
-    impl Floor {
+    impl Fixture {
         #[expect(clippy::disallowed_methods, reason = "a test begins somewhere")]
         fn new() -> Self {
             Self { place: tempfile::tempdir().unwrap(), now: Instant::now(), beats: 0 }
@@ -229,70 +229,70 @@ mod tests {
 
     #[test]
     fn one_member_has_a_file_and_keeps_it_over_a_restart() {
-        let mut floor = Floor::new();
-        let (press, weld) = (floor.member("press"), floor.member("weld"));
-        floor.pass(Duration::ZERO, &["press", "weld"]);
-        assert!(press.take(&file("a"), floor.now).unwrap());
-        assert!(!weld.take(&file("a"), floor.now).unwrap());
-        assert!(weld.take(&file("b"), floor.now).unwrap());
-        floor.pass(DEAD_AFTER * 2, &["press", "weld"]);
-        assert!(!weld.take(&file("a"), floor.now).unwrap(), "it lives");
-        assert!(floor.member("press").take(&file("a"), floor.now).unwrap());
+        let mut fixture = Fixture::new();
+        let (press, weld) = (fixture.member("press"), fixture.member("weld"));
+        fixture.pass(Duration::ZERO, &["press", "weld"]);
+        assert!(press.take(&file("a"), fixture.now).unwrap());
+        assert!(!weld.take(&file("a"), fixture.now).unwrap());
+        assert!(weld.take(&file("b"), fixture.now).unwrap());
+        fixture.pass(DEAD_AFTER * 2, &["press", "weld"]);
+        assert!(!weld.take(&file("a"), fixture.now).unwrap(), "it lives");
+        assert!(fixture.member("press").take(&file("a"), fixture.now).unwrap());
         // One that was written anew under its name is another one.
         let anew = Source { modified: 200, ..file("a") };
-        assert!(weld.take(&anew, floor.now).unwrap());
+        assert!(weld.take(&anew, fixture.now).unwrap());
     }
 
     #[test]
     fn the_files_of_a_dead_member_go_to_one_other() {
-        let mut floor = Floor::new();
-        let (press, weld, saw) = (floor.member("press"), floor.member("weld"), floor.member("saw"));
-        floor.pass(Duration::ZERO, &["press", "weld", "saw"]);
-        press.take(&file("a"), floor.now).unwrap();
+        let mut fixture = Fixture::new();
+        let (press, weld, saw) = (fixture.member("press"), fixture.member("weld"), fixture.member("saw"));
+        fixture.pass(Duration::ZERO, &["press", "weld", "saw"]);
+        press.take(&file("a"), fixture.now).unwrap();
         for member in [&weld, &saw] {
-            assert!(!member.take(&file("a"), floor.now).unwrap());
+            assert!(!member.take(&file("a"), fixture.now).unwrap());
         }
-        floor.pass(DEAD_AFTER, &["weld", "saw"]);
-        assert!(weld.take(&file("a"), floor.now).unwrap());
-        assert!(!saw.take(&file("a"), floor.now).unwrap());
+        fixture.pass(DEAD_AFTER, &["weld", "saw"]);
+        assert!(weld.take(&file("a"), fixture.now).unwrap());
+        assert!(!saw.take(&file("a"), fixture.now).unwrap());
         // It comes back, and does not take it a second time.
-        floor.pass(Duration::ZERO, &["press", "weld", "saw"]);
-        assert!(!press.take(&file("a"), floor.now).unwrap());
+        fixture.pass(Duration::ZERO, &["press", "weld", "saw"]);
+        assert!(!press.take(&file("a"), fixture.now).unwrap());
         press.release(&file("a"));
-        assert_eq!(floor.claims(), 2, "only the holder releases a file");
+        assert_eq!(fixture.claims(), 2, "only the holder releases a file");
         weld.release(&file("a"));
-        assert_eq!(floor.claims(), 0);
-        assert!(saw.take(&file("a"), floor.now).unwrap());
+        assert_eq!(fixture.claims(), 0);
+        assert!(saw.take(&file("a"), fixture.now).unwrap());
     }
 
     #[test]
     fn a_claim_that_nobody_has_signed_is_followed_by_another() {
-        let mut floor = Floor::new();
-        let press = floor.member("press");
-        floor.pass(Duration::ZERO, &["press"]);
+        let mut fixture = Fixture::new();
+        let press = fixture.member("press");
+        fixture.pass(Duration::ZERO, &["press"]);
         for name in ["a", "b"] {
             let unsigned = format!("{}.0", mark(&file(name)));
             File::create_new(press.place.join(&unsigned)).unwrap();
-            assert!(!press.take(&file(name), floor.now).unwrap());
-            floor.pass(DEAD_AFTER, &["press"]);
-            assert!(press.take(&file(name), floor.now).unwrap());
+            assert!(!press.take(&file(name), fixture.now).unwrap());
+            fixture.pass(DEAD_AFTER, &["press"]);
+            assert!(press.take(&file(name), fixture.now).unwrap());
         }
     }
 
     #[test]
     fn claims_go_with_a_result_or_some_time_after_their_files() {
-        let mut floor = Floor::new();
-        let press = floor.member("press");
-        floor.pass(Duration::ZERO, &["press"]);
+        let mut fixture = Fixture::new();
+        let press = fixture.member("press");
+        fixture.pass(Duration::ZERO, &["press"]);
         for name in ["a", "b", "c"] {
-            press.take(&file(name), floor.now).unwrap();
+            press.take(&file(name), fixture.now).unwrap();
         }
         let there = [(file("b"), false), (file("c"), true)];
-        press.clear(there.iter().cloned(), floor.now).unwrap();
-        assert_eq!(floor.claims(), 2);
-        floor.pass(CLEAR_AFTER, &["press"]);
-        press.clear(there.iter().cloned(), floor.now).unwrap();
-        assert_eq!(floor.claims(), 1);
-        assert!(press.take(&file("b"), floor.now).unwrap());
+        press.clear(there.iter().cloned(), fixture.now).unwrap();
+        assert_eq!(fixture.claims(), 2);
+        fixture.pass(CLEAR_AFTER, &["press"]);
+        press.clear(there.iter().cloned(), fixture.now).unwrap();
+        assert_eq!(fixture.claims(), 1);
+        assert!(press.take(&file("b"), fixture.now).unwrap());
     }
 }

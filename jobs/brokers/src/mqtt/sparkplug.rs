@@ -48,11 +48,11 @@ use self::{
 use super::{Address, Connected, PACKET_BYTES_MAX, SCHEMES, Topics, lost, start, v3, way};
 use crate::{
     BrokerConfig, Member,
+    backoff::Pauses,
     hash::hash,
-    keeper::Pauses,
     request::UNCONFIRMED_BYTES_MAX,
     server::Server,
-    session::{Answer, Desk, Lost, answer_of, ask, now},
+    session::{Answer, Lost, SessionState, answer_of, ask, now},
     standing::{Incident, SPARKPLUG, Standing},
 };
 
@@ -135,16 +135,16 @@ impl EdgeNodes {
     /// Keeps them connected until `closing`. No result is missed from the call on.
     pub(crate) fn run<'a>(
         &self,
-        desks: &'a [Desk<'a>],
+        desks: &'a [SessionState<'a>],
         member: &'a Member,
         closing: &'a CancellationToken,
     ) -> impl Future<Output = ()> + use<'a> {
-        let keeper = |(place, sender): (&Place, &broadcast::Sender<ModelResult>)| {
+        let session = |(place, sender): (&Place, &broadcast::Sender<ModelResult>)| {
             let desks: Vec<_> =
-                desks.iter().filter(|desk| place_of(desk.config).as_ref() == Some(place)).collect();
-            let models: Vec<_> = desks.iter().map(|desk| desk.config.model.clone()).collect();
-            let host = desks.iter().find_map(|desk| desk.config.sparkplug_host.as_deref());
-            Keeper {
+                desks.iter().filter(|state| place_of(state.config).as_ref() == Some(place)).collect();
+            let models: Vec<_> = desks.iter().map(|state| state.config.model.clone()).collect();
+            let host = desks.iter().find_map(|state| state.config.sparkplug_host.as_deref());
+            EdgeNodeSession {
                 node: EdgeNode::new(&place.1, member, host, &models),
                 results: sender.subscribe(),
                 asked: FuturesUnordered::new(),
@@ -153,13 +153,13 @@ impl EdgeNodes {
                 member,
             }
         };
-        let keepers: Vec<_> = self.0.iter().map(keeper).collect();
-        async move { drop(join_all(keepers.into_iter().map(|keeper| keeper.keep(closing))).await) }
+        let sessions: Vec<_> = self.0.iter().map(session).collect();
+        async move { drop(join_all(sessions.into_iter().map(|session| session.keep(closing))).await) }
     }
 }
 
 /// What keeps one edge node connected.
-struct Keeper<'a> {
+struct EdgeNodeSession<'a> {
     node: EdgeNode,
     results: broadcast::Receiver<ModelResult>,
     /// Requests of hosts on their way into the store, whatever becomes of the connection. What can be no job gives a result.
@@ -167,7 +167,7 @@ struct Keeper<'a> {
     /// Whether a broker may know the last will of the latest try to connect.
     is_reached: Arc<AtomicBool>,
     /// Those of its models.
-    desks: Vec<&'a Desk<'a>>,
+    desks: Vec<&'a SessionState<'a>>,
     member: &'a Member,
 }
 
@@ -195,7 +195,7 @@ impl Session {
     }
 }
 
-impl<'a> Keeper<'a> {
+impl<'a> EdgeNodeSession<'a> {
     async fn keep(mut self, closing: &CancellationToken) {
         self.recall().await;
         let mut pauses = Pauses::default();
@@ -227,23 +227,23 @@ impl<'a> Keeper<'a> {
 
     /// Says in the lists of brokers why hosts hear nothing, or that they do.
     fn tell(&self, why: Option<&str>) {
-        for desk in &self.desks {
-            desk.standing.problem(SPARKPLUG, why.map(|why| format!("Sparkplug: {why}")));
+        for state in &self.desks {
+            state.standing.problem(SPARKPLUG, why.map(|why| format!("Sparkplug: {why}")));
         }
     }
 
     /// Takes up the last results, so that hosts have all metrics before the next ones come.
     async fn recall(&mut self) {
-        for desk in &self.desks {
+        for state in &self.desks {
             let page = Page {
-                owner: Some(desk.owner),
+                owner: Some(state.owner),
                 only: &[Status::Succeeded],
                 count: JOBS_MAX,
                 ..Page::default()
             };
-            let jobs = desk.store.list(page).await.unwrap_or_default();
-            let Some(job) = jobs.iter().find(|job| job.model == desk.config.model) else { continue };
-            if let Some(answer) = answer_of(job, desk).await {
+            let jobs = state.store.list(page).await.unwrap_or_default();
+            let Some(job) = jobs.iter().find(|job| job.model == state.config.model) else { continue };
+            if let Some(answer) = answer_of(job, state).await {
                 let ModelResult { model, values, at } = ModelResult::new(&job.model, &answer, job.ended_at);
                 let _the_birth_says_it = self.node.result(&model, values, at, now());
             }
@@ -313,18 +313,18 @@ impl<'a> Keeper<'a> {
     /// Makes a job of a request.
     fn request(&mut self, model: &str, request: String) -> Vec<Message> {
         let mut said: Vec<_> = self.node.written(model, &request, now()).into_iter().collect();
-        let Some(desk) = self.desks.iter().copied().find(|desk| desk.config.model == model) else {
+        let Some(state) = self.desks.iter().copied().find(|state| state.config.model == model) else {
             return said;
         };
-        let why = if desk.leaving.is_cancelled() {
+        let why = if state.leaving.is_cancelled() {
             "it was not accepted: this member is shutting down"
         } else if self.asked.len() >= COMMANDS_MAX {
             "it was not accepted: too many requests wait for the job store"
         } else {
-            let reply_to = Address::new(Topics::of(desk.config, &self.member.name).results, None).to_text();
+            let reply_to = Address::new(Topics::of(state.config, &self.member.name).results, None).to_text();
             self.asked.push(Box::pin(async move {
-                let refusal = ask(request.into(), reply_to, desk).await.err()?;
-                Some(ModelResult::new(&desk.config.model, &refusal, None))
+                let refusal = ask(request.into(), reply_to, state).await.err()?;
+                Some(ModelResult::new(&state.config.model, &refusal, None))
             }));
             return said;
         };

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     BrokerConfig, Member,
-    session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    session::{Acknowledgement, Answer, Connection, Delivery, Link, Lost, Message},
     standing::Standing,
 };
 
@@ -98,7 +98,11 @@ async fn read(
 impl Link for Mqtt3 {
     type Receipt = Receipt<Publish>;
 
-    async fn acknowledge(&self, (publish, room): Self::Receipt, _verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(
+        &self,
+        (publish, room): Self::Receipt,
+        _verdict: Acknowledgement,
+    ) -> Result<(), Lost> {
         drop(room);
         self.client.ack(&publish).await.map_err(lost)
     }

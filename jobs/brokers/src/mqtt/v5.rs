@@ -19,7 +19,7 @@ use super::{
 use crate::{
     BrokerConfig, Member,
     request::PART,
-    session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    session::{Acknowledgement, Answer, Connection, Delivery, Link, Lost, Message},
     standing::Standing,
 };
 
@@ -185,7 +185,11 @@ fn message(mut publish: Publish, wanted: Wanted, topics: &Topics) -> Message<Pub
 impl Link for Mqtt5 {
     type Receipt = Receipt<Publish>;
 
-    async fn acknowledge(&self, (publish, room): Self::Receipt, _verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(
+        &self,
+        (publish, room): Self::Receipt,
+        _verdict: Acknowledgement,
+    ) -> Result<(), Lost> {
         drop(room);
         self.client.ack(&publish).await.map_err(lost)
     }

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    Answer, Delivery, Desk, Link, Lost, STORE_AGAIN, after, now,
+    Answer, Delivery, Link, Lost, STORE_AGAIN, SessionState, after, now,
     response::{answer_of, count, send},
 };
 use crate::Kind;
@@ -57,8 +57,8 @@ const LOOK: Duration = Duration::from_millis(20);
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
 /// Sends the responses of jobs, also of those that ended while there was no connection.
-pub(super) async fn stored<L: Link>(link: &L, desk: &Desk<'_>) -> Result<Infallible, Lost> {
-    let mut changes = desk.store.changes();
+pub(super) async fn stored<L: Link>(link: &L, state: &SessionState<'_>) -> Result<Infallible, Lost> {
+    let mut changes = state.store.changes();
     let bytes = &AtomicUsize::new(0);
     let mut sent = FuturesUnordered::new();
     let mut under_way = BTreeSet::new();
@@ -68,10 +68,10 @@ pub(super) async fn stored<L: Link>(link: &L, desk: &Desk<'_>) -> Result<Infalli
         let has_room = !is_busy || (sent.len() < STALLED_MAX && bytes.load(Relaxed) < BYTES_MAX);
         let next_look = if is_busy { look_at.max(stalled_at) } else { look_at };
         if has_room && next_look <= Instant::now() {
-            let (notices, pause) = due(&under_way, desk).await;
+            let (notices, pause) = due(&under_way, state).await;
             for notice in notices {
                 under_way.insert(notice.id);
-                sent.push(async move { (notice.id, tell(link, &notice, bytes, desk).await) });
+                sent.push(async move { (notice.id, tell(link, &notice, bytes, state).await) });
             }
             (look_at, stalled_at) = (Instant::now() + pause, Instant::now() + LOOK);
             continue;
@@ -96,16 +96,16 @@ pub(super) async fn stored<L: Link>(link: &L, desk: &Desk<'_>) -> Result<Infalli
 }
 
 /// Some notices that are due, and how long to wait before the next look.
-async fn due(under_way: &BTreeSet<i64>, desk: &Desk<'_>) -> (Vec<Notice>, Duration) {
-    let (name, under_way) = (Some(desk.config.name.clone()), under_way.iter().copied().collect());
-    match desk.store.notices(name, now(), after(RESEND), under_way).await {
+async fn due(under_way: &BTreeSet<i64>, state: &SessionState<'_>) -> (Vec<Notice>, Duration) {
+    let (name, under_way) = (Some(state.config.name.clone()), under_way.iter().copied().collect());
+    match state.store.notices(name, now(), after(RESEND), under_way).await {
         Ok((notices, _)) if !notices.is_empty() => (notices, Duration::ZERO),
         Ok((_, next)) => {
             let next = next.map(|next| Duration::from_millis(next.saturating_sub(now())));
             (Vec::new(), next.unwrap_or(LOOK_MAX).clamp(LOOK, LOOK_MAX))
         }
         Err(error) => {
-            tracing::warn!(broker = desk.config.name, %error, "responses wait for the job store");
+            tracing::warn!(broker = state.config.name, %error, "responses wait for the job store");
             (Vec::new(), STORE_AGAIN)
         }
     }
@@ -116,21 +116,21 @@ pub(super) async fn tell<L: Link>(
     link: &L,
     notice: &Notice,
     bytes: &AtomicUsize,
-    desk: &Desk<'_>,
+    state: &SessionState<'_>,
 ) -> Result<(), Lost> {
     // It runs again: its next end has a notice of its own.
     if !notice.job.status.is_final() {
-        settle(notice, None, desk).await;
+        settle(notice, None, state).await;
         return Ok(());
     }
     // Without an answer, its store fails: it is told again later.
-    let Some(answer) = answer_of(&notice.job, desk).await else { return Ok(()) };
+    let Some(answer) = answer_of(&notice.job, state).await else { return Ok(()) };
     #[cfg(feature = "mqtt")]
-    if let Some(results) = &desk.results {
+    if let Some(results) = &state.results {
         results.take(notice, &answer);
     }
     bytes.fetch_add(answer.body.len(), Relaxed);
-    let delivery = send(link, &notice.url, &answer, desk).await?;
+    let delivery = send(link, &notice.url, &answer, state).await?;
     bytes.fetch_sub(answer.body.len(), Relaxed);
     let again_at = match &delivery {
         Delivery::Nobody if notice.attempt < TRIES_MAX => Some(after(AGAIN)),
@@ -143,18 +143,18 @@ pub(super) async fn tell<L: Link>(
     };
     let is_reported = delivery == Delivery::Nobody && again_at.is_some() && notice.attempt > 1;
     if !is_reported {
-        count(&delivery, &notice.url, again_at.is_some(), &answer, desk);
+        count(&delivery, &notice.url, again_at.is_some(), &answer, state);
     }
-    settle(notice, again_at, desk).await;
+    settle(notice, again_at, state).await;
     Ok(())
 }
 
-async fn settle(notice: &Notice, again_at: Option<UnixMs>, desk: &Desk<'_>) {
+async fn settle(notice: &Notice, again_at: Option<UnixMs>, state: &SessionState<'_>) {
     #[cfg(feature = "mqtt")]
-    if let Some(results) = desk.results.as_ref().filter(|_| again_at.is_none()) {
+    if let Some(results) = state.results.as_ref().filter(|_| again_at.is_none()) {
         results.settled(notice.id);
     }
-    if let Err(error) = desk.store.settle(notice.id, again_at).await {
+    if let Err(error) = state.store.settle(notice.id, again_at).await {
         tracing::warn!(job = %notice.job.id, %error, "a response may be sent twice: the job store does not \
             respond");
     }
@@ -183,14 +183,14 @@ impl Unstored {
     }
 
     /// Queues a response, and waits for its first attempt, but no longer than `within`.
-    pub(super) async fn send(&self, to: String, answer: Answer, within: Duration, desk: &Desk<'_>) {
+    pub(super) async fn send(&self, to: String, answer: Answer, within: Duration, state: &SessionState<'_>) {
         let bytes = answer.body.len().clamp(BYTES_MAX / UNSTORED_MAX, BYTES_MAX);
         let room = Arc::clone(&self.room).acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
         // Nobody hands a file in again whose error was never seen.
-        let within = if desk.config.kind == Kind::Folder { Duration::MAX } else { within };
+        let within = if state.config.kind == Kind::Folder { Duration::MAX } else { within };
         let Ok(Ok(room)) = timeout(within, room).await else {
             let full = Delivery::Impossible("too many responses wait for the broker".to_owned());
-            return count(&full, &to, false, &answer, desk);
+            return count(&full, &to, false, &answer, state);
         };
         let (first_attempt, attempted) = oneshot::channel();
         if self.queue.send(Queued { to, answer, first_attempt, room }).await.is_ok() {
@@ -203,29 +203,29 @@ impl Unstored {
 pub(super) async fn unstored<L: Link>(
     link: &L,
     mut queued: mpsc::Receiver<Queued>,
-    desk: &Desk<'_>,
+    state: &SessionState<'_>,
 ) -> Result<Infallible, Lost> {
     let mut sent = FuturesUnordered::new();
     loop {
         tokio::select! {
-            Some(response) = queued.recv() => sent.push(retry(link, response, desk)),
+            Some(response) = queued.recv() => sent.push(retry(link, response, state)),
             Some(done) = sent.next() => done?,
             else => std::future::pending::<()>().await,
         }
     }
 }
 
-async fn retry<L: Link>(link: &L, response: Queued, desk: &Desk<'_>) -> Result<(), Lost> {
+async fn retry<L: Link>(link: &L, response: Queued, state: &SessionState<'_>) -> Result<(), Lost> {
     let Queued { to, answer, first_attempt, room: _room } = response;
-    let mut delivery = send(link, &to, &answer, desk).await?;
+    let mut delivery = send(link, &to, &answer, state).await?;
     drop(first_attempt);
     let mut tries = 1;
-    while matches!(delivery, Delivery::Later(_)) && (tries < TRIES_MAX || desk.config.kind == Kind::Folder) {
-        count(&delivery, &to, true, &answer, desk);
+    while matches!(delivery, Delivery::Later(_)) && (tries < TRIES_MAX || state.config.kind == Kind::Folder) {
+        count(&delivery, &to, true, &answer, state);
         sleep(if tries < TRIES_MAX { AGAIN } else { LATER }).await;
         tries += 1;
-        delivery = send(link, &to, &answer, desk).await?;
+        delivery = send(link, &to, &answer, state).await?;
     }
-    count(&delivery, &to, false, &answer, desk);
+    count(&delivery, &to, false, &answer, state);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use lineside_jobs::{Job, JobId, Status, StoreError};
 use serde_json::json;
 
-use super::{Answer, Delivery, Desk, Link, Lost};
+use super::{Answer, Delivery, Link, Lost, SessionState};
 use crate::{Kind, field, standing::Incident};
 
 /// Characters of an address that the status shows: senders choose addresses, of any length.
@@ -15,8 +15,8 @@ const ADDRESS_CHARS_MAX: usize = 200;
 const UNDELIVERED: &str = "undelivered";
 
 /// What came of a job: the answer that the same request has over HTTP, or why there is none.
-pub(crate) async fn answer_of(job: &Job, desk: &Desk<'_>) -> Option<Answer> {
-    let stored = match desk.store.answer(job.id).await {
+pub(crate) async fn answer_of(job: &Job, state: &SessionState<'_>) -> Option<Answer> {
+    let stored = match state.store.answer(job.id).await {
         Ok(stored) => stored,
         Err(StoreError::Full(why) | StoreError::Broken(why) | StoreError::Unavailable(why)) => {
             tracing::warn!(job = %job.id, why, "a response cannot be read");
@@ -37,16 +37,16 @@ pub(crate) async fn answer_of(job: &Job, desk: &Desk<'_>) -> Option<Answer> {
         }
     };
     // MQTT 3.1.1 clients have only the id to match a response by, and the routes for texts and tables do not return it.
-    let needs_id = !answer.is_good() || matches!(desk.config.kind, Kind::Mqtt | Kind::Mqtt3);
-    Some(if needs_id { with_id_of(answer, job.id, desk).await } else { answer })
+    let needs_id = !answer.is_good() || matches!(state.config.kind, Kind::Mqtt | Kind::Mqtt3);
+    Some(if needs_id { with_id_of(answer, job.id, state).await } else { answer })
 }
 
 /// Adds the `id` of a job's request to a response that lacks one.
-async fn with_id_of(answer: Answer, job: JobId, desk: &Desk<'_>) -> Answer {
+async fn with_id_of(answer: Answer, job: JobId, state: &SessionState<'_>) -> Answer {
     if field::top_level(&answer.body, "id").is_some() {
         return answer;
     }
-    match desk.store.request(job).await {
+    match state.store.request(job).await {
         Ok(Some(request)) => with_id(answer, &request.body),
         Ok(None) | Err(_) => answer,
     }
@@ -62,10 +62,10 @@ pub(super) fn with_id(answer: Answer, request: &[u8]) -> Answer {
 }
 
 /// Adds the serving version to a response that names none, such as an error.
-fn with_version(answer: &Answer, desk: &Desk<'_>) -> Answer {
+fn with_version(answer: &Answer, state: &SessionState<'_>) -> Answer {
     let lacks_version =
         field::top_level(&answer.body, "model_version").is_none() && field::is_json(&answer.body);
-    let version = lacks_version.then(|| json!(desk.models.version(&desk.config.model)));
+    let version = lacks_version.then(|| json!(state.models.version(&state.config.model)));
     match version.and_then(|version| field::append(&answer.body, "model_version", &version)) {
         Some(body) => Answer { body: body.into(), ..answer.clone() },
         None => answer.clone(),
@@ -77,12 +77,12 @@ pub(super) async fn send<L: Link>(
     link: &L,
     to: &str,
     answer: &Answer,
-    desk: &Desk<'_>,
+    state: &SessionState<'_>,
 ) -> Result<Delivery, Lost> {
     let bytes = answer.body.len();
-    let delivery = match desk.config.kind {
-        Kind::Folder => link.answer(to, &with_version(answer, desk)).await?,
-        _ => desk.size_limit.guard(bytes, link.answer(to, answer)).await?,
+    let delivery = match state.config.kind {
+        Kind::Folder => link.answer(to, &with_version(answer, state)).await?,
+        _ => state.size_limit.guard(bytes, link.answer(to, answer)).await?,
     };
     let Some(job) = answer.job.filter(|_| delivery == Delivery::TooLarge) else { return Ok(delivery) };
     let why = format!(
@@ -90,21 +90,27 @@ pub(super) async fn send<L: Link>(
     );
     let document = json!({"error": why, "code": "LIMIT_EXCEEDED", "job": job.to_string()});
     let short = Answer { job: Some(job), status: 413, body: document.to_string().into() };
-    let short = with_id_of(short, job, desk).await;
+    let short = with_id_of(short, job, state).await;
     let delivery = link.answer(to, &short).await?;
     if delivery == Delivery::Confirmed {
-        desk.standing.report(Incident::ResponseTooLarge, why);
+        state.standing.report(Incident::ResponseTooLarge, why);
     }
     Ok(delivery)
 }
 
 /// Shows what became of a response in the counters, the status and the log.
-pub(super) fn count(delivery: &Delivery, to: &str, is_retried: bool, answer: &Answer, desk: &Desk<'_>) {
-    let (broker, standing) = (&desk.config.name, desk.standing);
+pub(super) fn count(
+    delivery: &Delivery,
+    to: &str,
+    is_retried: bool,
+    answer: &Answer,
+    state: &SessionState<'_>,
+) {
+    let (broker, standing) = (&state.config.name, state.standing);
     let job = answer.job.map(|job| job.to_string()).unwrap_or_default();
     let address = || to.chars().take(ADDRESS_CHARS_MAX).collect::<String>();
     // With Sparkplug, results have their readers even where nobody subscribes to the responses.
-    let wants_receiver = desk.config.sparkplug.is_none();
+    let wants_receiver = state.config.sparkplug.is_none();
     let why = match delivery {
         Delivery::Confirmed => {
             standing.answered.fetch_add(1, Relaxed);

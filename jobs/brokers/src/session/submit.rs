@@ -9,7 +9,7 @@ use bytes::Bytes;
 use lineside_jobs::{Job, NewJob, Status, StoreError, Webhook};
 use tokio::time::{Instant, sleep};
 
-use super::{Answer, Desk, STORE_AGAIN, after, now, response::with_id};
+use super::{Answer, STORE_AGAIN, SessionState, after, now, response::with_id};
 use crate::{
     Kind, MODEL_IDENTITY, field,
     hex::to_hex,
@@ -34,12 +34,12 @@ pub(super) enum WhenFull {
 }
 
 /// The request in a message, or the error response to it.
-pub(super) fn read(content: Content, desk: &Desk<'_>) -> Result<Asked, Answer> {
-    let model = &desk.config.model;
+pub(super) fn read(content: Content, state: &SessionState<'_>) -> Result<Asked, Answer> {
+    let model = &state.config.model;
     let source = content.source_of_id();
-    request::read(model, content, desk.bytes_max, desk.models.takes_text(model)).map_err(|unfit| {
-        desk.standing.refused.fetch_add(1, Relaxed);
-        tracing::warn!(broker = desk.config.name, why = %unfit, "a message is not a request");
+    request::read(model, content, state.bytes_max, state.models.takes_text(model)).map_err(|unfit| {
+        state.standing.refused.fetch_add(1, Relaxed);
+        tracing::warn!(broker = state.config.name, why = %unfit, "a message is not a request");
         let (status, body) = unfit.answer();
         with_id(Answer { job: None, status, body }, &source)
     })
@@ -49,10 +49,10 @@ pub(super) fn read(content: Content, desk: &Desk<'_>) -> Result<Asked, Answer> {
 ///
 /// # Errors
 /// It is no request; the answer says why.
-pub(crate) async fn ask(body: Bytes, reply_to: String, desk: &Desk<'_>) -> Result<(), Answer> {
-    let job = new_job(read(Content::Whole(body), desk)?, None, Some(reply_to), None, desk);
+pub(crate) async fn ask(body: Bytes, reply_to: String, state: &SessionState<'_>) -> Result<(), Answer> {
+    let job = new_job(read(Content::Whole(body), state)?, None, Some(reply_to), None, state);
     let _waits_instead_of_failing =
-        submit(NewJob { idempotency_key: None, ..job }, WhenFull::Wait, desk).await;
+        submit(NewJob { idempotency_key: None, ..job }, WhenFull::Wait, state).await;
     Ok(())
 }
 
@@ -61,7 +61,7 @@ pub(super) fn new_job(
     id: Option<Vec<u8>>,
     reply_to: Option<String>,
     expires_in: Option<Duration>,
-    desk: &Desk<'_>,
+    state: &SessionState<'_>,
 ) -> NewJob {
     let Asked { mut request, priority, id: own_id, part } = asked;
     request.headers.extend(part.as_deref().and_then(request::part_header));
@@ -70,7 +70,7 @@ pub(super) fn new_job(
     let key = id.map(|id| {
         let mut key = digest::Context::new(&digest::SHA256);
         let reply_to = reply_to.as_deref().unwrap_or_default();
-        let texts = [&desk.config.name, reply_to, &request.target].map(str::as_bytes);
+        let texts = [&state.config.name, reply_to, &request.target].map(str::as_bytes);
         // With the part number, since the store rejects a known key for a request with other headers.
         for bytes in texts.into_iter().chain([&*id, &*request.body]).chain(part.as_deref().map(str::as_bytes))
         {
@@ -79,10 +79,10 @@ pub(super) fn new_job(
         }
         to_hex(key.finish().as_ref())
     });
-    let broker = Some(desk.config.name.clone());
+    let broker = Some(state.config.name.clone());
     NewJob {
-        owner: desk.owner,
-        model: desk.config.model.clone(),
+        owner: state.owner,
+        model: state.config.model.clone(),
         request,
         priority,
         cancel_at: expires_in.map(after),
@@ -96,11 +96,15 @@ pub(super) fn new_job(
 ///
 /// # Errors
 /// The store is full, with [`WhenFull::Fail`].
-pub(super) async fn submit(mut new: NewJob, when_full: WhenFull, desk: &Desk<'_>) -> Result<Job, StoreError> {
-    let mut job = store(&new, when_full, desk).await?;
+pub(super) async fn submit(
+    mut new: NewJob,
+    when_full: WhenFull,
+    state: &SessionState<'_>,
+) -> Result<Job, StoreError> {
+    let mut job = store(&new, when_full, state).await?;
     if job.status == Status::Succeeded {
-        let version = serving_version(desk).await;
-        let identity = desk.models.identity(&desk.config.model);
+        let version = serving_version(state).await;
+        let identity = state.models.identity(&state.config.model);
         // Under this model, the message is one job again. That job's result may be from yet another one.
         let key = new
             .idempotency_key
@@ -108,21 +112,21 @@ pub(super) async fn submit(mut new: NewJob, when_full: WhenFull, desk: &Desk<'_>
             .map(|key| format!("{key}@{}", identity.as_deref().unwrap_or_default()));
         let serving = version.zip(identity);
         for key in [key, None] {
-            if job.status != Status::Succeeded || is_from(&job, serving.as_ref(), desk).await {
+            if job.status != Status::Succeeded || is_from(&job, serving.as_ref(), state).await {
                 break;
             }
             new.idempotency_key = key;
-            job = store(&new, when_full, desk).await?;
+            job = store(&new, when_full, state).await?;
         }
     }
-    desk.standing.taken.fetch_add(1, Relaxed);
-    Ok(run_again(job, desk).await)
+    state.standing.taken.fetch_add(1, Relaxed);
+    Ok(run_again(job, state).await)
 }
 
-async fn serving_version(desk: &Desk<'_>) -> Option<String> {
+async fn serving_version(state: &SessionState<'_>) -> Option<String> {
     let deadline = Instant::now() + VERSION_WITHIN;
     loop {
-        let version = desk.models.version(&desk.config.model);
+        let version = state.models.version(&state.config.model);
         if version.is_some() || deadline <= Instant::now() {
             return version;
         }
@@ -131,45 +135,45 @@ async fn serving_version(desk: &Desk<'_>) -> Option<String> {
 }
 
 /// Whether a job's result is from the model of this version and identity.
-async fn is_from(job: &Job, serving: Option<&(String, String)>, desk: &Desk<'_>) -> bool {
+async fn is_from(job: &Job, serving: Option<&(String, String)>, state: &SessionState<'_>) -> bool {
     let Some((version, identity)) = serving else { return false };
-    let Ok(Some(answer)) = desk.store.answer(job.id).await else { return false };
+    let Ok(Some(answer)) = state.store.answer(job.id).await else { return false };
     // During a rollout, another version than the listed one may have run.
     field::top_level(&answer.body, "model_version").is_none_or(|ran| ran.as_str() == Some(version.as_str()))
         && answer.headers.iter().any(|(name, ran)| name == MODEL_IDENTITY && ran == identity)
 }
 
 /// Stores a job, however long that takes: until then the broker keeps the message.
-async fn store(job: &NewJob, when_full: WhenFull, desk: &Desk<'_>) -> Result<Job, StoreError> {
+async fn store(job: &NewJob, when_full: WhenFull, state: &SessionState<'_>) -> Result<Job, StoreError> {
     let mut is_logged = false;
     loop {
-        let error = match desk.store.submit(job.clone(), now()).await {
+        let error = match state.store.submit(job.clone(), now()).await {
             Err(error) if when_full == WhenFull::Wait || !matches!(error, StoreError::Full(_)) => error,
             stored => {
-                desk.standing.problem(STORE, None);
+                state.standing.problem(STORE, None);
                 return stored;
             }
         };
-        let risk = match desk.config.kind {
+        let risk = match state.config.kind {
             Kind::Mqtt | Kind::Mqtt3 => {
                 ". The broker drops those beyond its queue limit (max_queued_messages in Mosquitto)"
             }
             Kind::Folder | Kind::RabbitMq | Kind::Redis | Kind::Kafka => "",
         };
-        desk.standing.problem(STORE, Some(format!("messages wait: {error}{risk}")));
+        state.standing.problem(STORE, Some(format!("messages wait: {error}{risk}")));
         if !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!(broker = desk.config.name, %error, "a message waits for the job store");
+            tracing::warn!(broker = state.config.name, %error, "a message waits for the job store");
         }
         sleep(STORE_AGAIN).await;
     }
 }
 
 /// Has a job run again that came to nothing: whoever sends its message again wants more than to hear that once more.
-async fn run_again(job: Job, desk: &Desk<'_>) -> Job {
+async fn run_again(job: Job, state: &SessionState<'_>) -> Job {
     if !matches!(job.status, Status::Failed | Status::Canceled) {
         return job;
     }
-    match desk.store.retry(job.id, now()).await {
+    match state.store.retry(job.id, now()).await {
         Ok(again) => again.unwrap_or(job),
         Err(error) => {
             tracing::warn!(job = %job.id, %error, "a resubmitted job cannot be retried");

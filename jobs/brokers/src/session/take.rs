@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    Desk, Link, Lost, Message, STORE_AGAIN, Verdict,
+    Acknowledgement, Link, Lost, Message, STORE_AGAIN, SessionState,
     give::Unstored,
     response::answer_of,
     submit::{self, WhenFull},
@@ -35,7 +35,7 @@ pub(super) async fn take<L: Link>(
     link: &L,
     mut messages: mpsc::Receiver<Message<L::Receipt>>,
     unstored: &Unstored,
-    desk: &Desk<'_>,
+    state: &SessionState<'_>,
 ) -> Result<Infallible, Lost> {
     // Brokers want acknowledgements in the order of their messages.
     let mut stored = FuturesOrdered::new();
@@ -51,8 +51,8 @@ pub(super) async fn take<L: Link>(
             Some((length, (receipt, verdict))) = stored.next() => {
                 bytes -= length;
                 // The pause comes first: the source would deliver the message again at once.
-                if verdict == Verdict::Requeue && room_needed.is_none() {
-                    tracing::warn!(broker = desk.config.name, "messages stay at their source: the job store is full");
+                if verdict == Acknowledgement::Requeue && room_needed.is_none() {
+                    tracing::warn!(broker = state.config.name, "messages stay at their source: the job store is full");
                     room_needed = Some(length);
                     room_checks.reset();
                     link.set_paused(true).await?;
@@ -60,19 +60,19 @@ pub(super) async fn take<L: Link>(
                 link.acknowledge(receipt, verdict).await?;
             }
             _ = room_checks.tick(), if room_needed.is_some() && stored.is_empty() => {
-                if desk.store.check_room(room_needed.unwrap_or_default() as u64).await.is_ok() {
+                if state.store.check_room(room_needed.unwrap_or_default() as u64).await.is_ok() {
                     room_needed = None;
-                    desk.standing.problem(PAUSED, None);
+                    state.standing.problem(PAUSED, None);
                     link.set_paused(false).await?;
                 }
             }
             // It ends the wait for a message that has begun below.
-            () = desk.leaving.cancelled(), if !desk.leaving.is_cancelled() => {}
+            () = state.leaving.cancelled(), if !state.leaving.is_cancelled() => {}
             // A member that leaves would keep what it takes now until it comes back: others can have it.
-            Some(message) = messages.recv(), if has_room && !desk.leaving.is_cancelled() => {
+            Some(message) = messages.recv(), if has_room && !state.leaving.is_cancelled() => {
                 let length = if let Content::Whole(body) = &message.content { body.len() } else { 0 };
                 bytes += length;
-                stored.push_back(async move { (length, one::<L>(message, unstored, desk).await) });
+                stored.push_back(async move { (length, one::<L>(message, unstored, state).await) });
             }
             // The reader says why it ended.
             else => std::future::pending::<()>().await,
@@ -83,30 +83,30 @@ pub(super) async fn take<L: Link>(
 async fn one<L: Link>(
     message: Message<L::Receipt>,
     unstored: &Unstored,
-    desk: &Desk<'_>,
-) -> (L::Receipt, Verdict) {
+    state: &SessionState<'_>,
+) -> (L::Receipt, Acknowledgement) {
     let Message { content, receipt, id, reply_to, expires_in, part } = message;
-    let (verdict, answer) = match submit::read(content, desk) {
+    let (verdict, answer) = match submit::read(content, state) {
         Ok(mut asked) => {
             asked.part = part.or(asked.part);
-            let job = submit::new_job(asked, id, reply_to.clone(), expires_in, desk);
+            let job = submit::new_job(asked, id, reply_to.clone(), expires_in, state);
             let when_full = if L::CAN_REQUEUE { WhenFull::Fail } else { WhenFull::Wait };
-            match submit::submit(job, when_full, desk).await {
+            match submit::submit(job, when_full, state).await {
                 // It was there before: whoever sends it again did not get the answer, or lost it.
-                Ok(job) if job.status.is_final() => (Verdict::Taken, answer_of(&job, desk).await),
-                Ok(_) => (Verdict::Taken, None),
-                Err(error) => (requeue(&error, desk), None),
+                Ok(job) if job.status.is_final() => (Acknowledgement::Accept, answer_of(&job, state).await),
+                Ok(_) => (Acknowledgement::Accept, None),
+                Err(error) => (requeue(&error, state), None),
             }
         }
-        Err(answer) => (Verdict::Refused, Some(answer)),
+        Err(answer) => (Acknowledgement::Reject, Some(answer)),
     };
     if let (Some(to), Some(answer)) = (reply_to, answer) {
-        unstored.send(to, answer, RESPONSE_WITHIN, desk).await;
+        unstored.send(to, answer, RESPONSE_WITHIN, state).await;
     }
     (receipt, verdict)
 }
 
-fn requeue(error: &StoreError, desk: &Desk<'_>) -> Verdict {
-    desk.standing.problem(PAUSED, Some(format!("messages wait at their source: {error}")));
-    Verdict::Requeue
+fn requeue(error: &StoreError, state: &SessionState<'_>) -> Acknowledgement {
+    state.standing.problem(PAUSED, Some(format!("messages wait at their source: {error}")));
+    Acknowledgement::Requeue
 }

@@ -38,7 +38,7 @@ impl Models for Serving {
 /// A broker that remembers what it was told.
 #[derive(Default)]
 struct Broker {
-    acknowledged: Mutex<Vec<(u32, Verdict)>>,
+    acknowledged: Mutex<Vec<(u32, Acknowledgement)>>,
     answers: Mutex<Vec<(String, Answer)>>,
     /// It takes nothing more, and the connection is lost.
     is_gone: AtomicBool,
@@ -47,7 +47,7 @@ struct Broker {
 impl Link for Arc<Broker> {
     type Receipt = u32;
 
-    async fn acknowledge(&self, number: u32, verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, number: u32, verdict: Acknowledgement) -> Result<(), Lost> {
         if self.is_gone.load(Ordering::Relaxed) {
             return Err(Lost("gone".to_owned()));
         }
@@ -104,8 +104,8 @@ impl Plant {
         }
     }
 
-    fn desk(&self) -> Desk<'_> {
-        Desk {
+    fn state(&self) -> SessionState<'_> {
+        SessionState {
             config: &self.config,
             standing: &self.standing,
             store: &self.store,
@@ -128,7 +128,7 @@ impl Plant {
         let mut reader = JoinSet::new();
         reader.spawn(std::future::pending());
         let connection = Connection { link: Arc::clone(&self.broker), messages: waiting, reader };
-        let desk = self.desk();
+        let state = self.state();
         let reached = async {
             while !until(&self.broker) {
                 sleep(Duration::from_millis(5)).await;
@@ -136,7 +136,7 @@ impl Plant {
         };
         let told = async {
             tokio::select! {
-                lost = run(connection, &desk) => Some(lost),
+                lost = run(connection, &state) => Some(lost),
                 () = reached => None,
             }
         };
@@ -163,7 +163,7 @@ impl Plant {
     /// Tells what is to be told next, to its end.
     async fn tell_next(&self) {
         let due = self.store.notices(Some("mes".to_owned()), now(), now(), Vec::new()).await.unwrap();
-        tell(&self.broker, &due.0[0], &AtomicUsize::new(0), &self.desk()).await.unwrap();
+        tell(&self.broker, &due.0[0], &AtomicUsize::new(0), &self.state()).await.unwrap();
     }
 
     async fn jobs(&self) -> usize {
@@ -192,7 +192,10 @@ async fn a_message_whose_acknowledgement_was_lost_is_the_same_job() {
     plant.broker.is_gone.store(false, Ordering::Relaxed);
     let again = vec![message(2, "part-7", SUM), message(3, "part-8", SUM)];
     plant.deliver(again, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
-    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(2, Verdict::Taken), (3, Verdict::Taken)]);
+    assert_eq!(
+        *plant.broker.acknowledged.lock().unwrap(),
+        [(2, Acknowledgement::Accept), (3, Acknowledgement::Accept)]
+    );
     assert_eq!(plant.jobs().await, 2);
 }
 
@@ -283,10 +286,10 @@ async fn a_repeated_message_is_one_job_for_each_state_of_the_model() {
     let plant = Plant::with_room_for(10);
     for (identity, jobs) in [(1, 1), (1, 1), (2, 2), (2, 2), (1, 2)] {
         plant.models.0.store(identity, Ordering::Relaxed);
-        let (jobs_before, desk) = (plant.jobs().await, plant.desk());
-        let asked = submit::read(Content::Whole(SUM.into()), &desk).unwrap();
-        let new = submit::new_job(asked, Some(b"a".to_vec()), None, None, &desk);
-        let job = submit::submit(new, submit::WhenFull::Wait, &desk).await.unwrap();
+        let (jobs_before, state) = (plant.jobs().await, plant.state());
+        let asked = submit::read(Content::Whole(SUM.into()), &state).unwrap();
+        let new = submit::new_job(asked, Some(b"a".to_vec()), None, None, &state);
+        let job = submit::submit(new, submit::WhenFull::Wait, &state).await.unwrap();
         assert_eq!((plant.jobs().await, job.status.is_final()), (jobs, jobs == jobs_before));
         plant.work().await;
         let answer = plant.store.answer(job.id).await.unwrap().unwrap();
@@ -315,7 +318,10 @@ async fn what_is_no_request_is_told_and_does_not_hold_up_the_next() {
     let plant = Plant::with_room_for(10);
     let messages = vec![message(1, "a", b"hello"), message(2, "b", SUM)];
     plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
-    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Verdict::Refused), (2, Verdict::Taken)]);
+    assert_eq!(
+        *plant.broker.acknowledged.lock().unwrap(),
+        [(1, Acknowledgement::Reject), (2, Acknowledgement::Accept)]
+    );
     assert_eq!(plant.broker.answers.lock().unwrap()[0].1.status, 400);
 }
 
@@ -325,7 +331,7 @@ async fn however_much_cannot_be_told_the_next_message_is_taken() {
     let jammed = |number| Message { reply_to: Some("jammed".to_owned()), ..message(number, "a", b"hello") };
     let messages = (0..40).map(jammed).chain([message(99, "b", SUM)]).collect();
     plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 41).await;
-    assert_eq!(plant.broker.acknowledged.lock().unwrap().pop(), Some((99, Verdict::Taken)));
+    assert_eq!(plant.broker.acknowledged.lock().unwrap().pop(), Some((99, Acknowledgement::Accept)));
 }
 
 #[tokio::test]
@@ -333,7 +339,7 @@ async fn without_room_for_jobs_messages_stay_where_they_are() {
     let plant = Plant::with_room_for(1);
     let messages = vec![message(1, "a", SUM), message(2, "b", SUM)];
     plant.deliver(messages, |_| plant.standing.status(&plant.config).problem.is_some()).await;
-    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Verdict::Taken)]);
+    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Acknowledgement::Accept)]);
     let problem = plant.standing.status(&plant.config).problem.unwrap();
     assert!(problem.contains("the job store is full"), "{problem}");
 

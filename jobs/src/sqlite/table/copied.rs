@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Answer, Job, JobId, NewJob, Request, Status, StoreError, UnixMs, Webhook,
-    engine::End,
+    replication::End,
     sqlite::payload::{Body, Written},
 };
 

@@ -1,6 +1,6 @@
 //! `[[upstreams]]` and `[[routes]]`: what is read, what is rejected, and what a push may do.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{collections::BTreeMap, fs, os::unix::fs::symlink};
 
 use lineside_gateway::upstream::config::*;
 use lineside_wire::{RevisionId, SettingsRevision};

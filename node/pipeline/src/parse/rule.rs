@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     PipelineError,
-    definition::{Count, Rule, Selector, Test, Verdict},
+    definition::{Count, Rule, Selector, Test, VerdictRules},
 };
 
 /// Most rules of a verdict. Each looks at all results of its step.
@@ -31,7 +31,7 @@ const RULE_KEYS: [&str; 10] = [
     "max_value",
 ];
 
-pub(super) fn verdict(field: Option<Field<'_>>, names: &Names<'_>) -> Result<Verdict, PipelineError> {
+pub(super) fn verdict(field: Option<Field<'_>>, names: &Names<'_>) -> Result<VerdictRules, PipelineError> {
     let table = match field {
         Some(field) => field.table("[verdict]")?.only(&["require", "pass", "fail"])?,
         None => Table { fields: Vec::new(), line: 1 },
@@ -46,7 +46,7 @@ pub(super) fn verdict(field: Option<Field<'_>>, names: &Names<'_>) -> Result<Ver
         return Err(PipelineError::new(table.line, format!("pass and fail are both {pass:?}: change one")));
     }
     let rules = rules.into_iter().map(|field| rule(field, names)).collect::<Result<_, _>>()?;
-    Ok(Verdict { line: field.map(|field| field.line), rules, pass, fail })
+    Ok(VerdictRules { line: field.map(|field| field.line), rules, pass, fail })
 }
 
 fn word(field: Field<'_>) -> Result<&str, PipelineError> {

@@ -4,8 +4,11 @@ use lineside_wire::ModelVersion;
 
 use super::*;
 use crate::{
-    Files, LocalVersion, Scan, Stamps, VersionId, read,
-    settings::{Folder, Settings},
+    LocalVersion, Stamps,
+    layout::VersionId,
+    listing::{contents::Scan, files::Files},
+    read,
+    settings::Settings,
 };
 
 /// The files of sentence-transformers/all-MiniLM-L6-v2 on Hugging Face, and a Dense module.
@@ -82,7 +85,7 @@ impl Home {
     }
 
     fn find(&self, settings: &Settings, name: &str) -> Option<String> {
-        Folder::of(&self.files().unwrap(), settings).unwrap().find(name, 99).unwrap()
+        self.files().unwrap().folder(settings).unwrap().find(name, 99).unwrap()
     }
 }
 

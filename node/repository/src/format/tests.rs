@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::{
-    LocalVersion, Scan, VersionId, read, received_path, received_steps, scan::scan, settings::ModelLimits,
+    LocalVersion, layout::VersionId, listing::contents::Scan, read, received_path, received_steps,
+    scan::scan, settings::ModelLimits,
 };
 
 const STEPS: &str = "[[steps]]\nname = \"a\"\nmodel = \"add\"\n";

@@ -7,9 +7,10 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
+use lineside_wire::wall_clock;
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -126,7 +127,7 @@ pub fn discard_unused(cache: &Path) {
         let name = folder.file_name().unwrap_or_default().to_string_lossy();
         let is_used = if name.starts_with(UNFINISHED) {
             let age = |folder: &Path| {
-                SystemTime::now().duration_since(folder.metadata()?.modified()?).map_err(io::Error::other)
+                wall_clock().duration_since(folder.metadata()?.modified()?).map_err(io::Error::other)
             };
             age(&folder).is_ok_and(|age| age < LEFT_BEHIND_AFTER)
         } else {

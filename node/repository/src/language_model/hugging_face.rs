@@ -8,7 +8,7 @@ use std::{
 use serde::Deserialize;
 
 use super::{CONFIG, FolderError, GENERATION, ModelDescription, Search, TensorNames, Tokens, optional};
-use crate::export::MODULES;
+use crate::layout::MODULES;
 
 /// Forms of the weights, by what the file's name ends with. On a processor 4 bits are the fastest; half precision is
 /// converted at every step.

@@ -7,7 +7,7 @@ use super::{
     reader::Stop,
     tensor::shown,
 };
-use crate::MODEL_BYTES_MAX;
+use crate::layout::MODEL_BYTES_MAX;
 
 /// Most bytes of tensors that a model makes out of constants: as many as a file could hold written out. ONNX Runtime
 /// makes them at load, and keeps them.

@@ -12,7 +12,7 @@ use super::{
     declared::{Dims, not_there},
     nearest,
 };
-use crate::{Signature, VERSIONS_MAX};
+use crate::{Signature, layout::VERSIONS_MAX};
 
 /// Most instances: each is a thread and a session. The largest machines beside a line have half as many cores.
 pub(crate) const INSTANCES_MAX: u32 = 256;

@@ -10,8 +10,9 @@ use lineside_disk::text;
 use super::{
     Settings,
     file::{ReadError, bytes_inside, directory_of},
+    files_of,
 };
-use crate::{Files, files_of, folder_of_graph, is_unowned};
+use crate::{folder_of_graph, layout::is_unowned};
 
 /// Where a model's other files lie.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,10 +30,10 @@ impl Folder {
     ///
     /// # Errors
     /// The repository is gone.
-    pub fn of(files: &Files, settings: &Settings) -> io::Result<Self> {
+    pub(crate) fn of(repository: &Path, model: &Path, file: &Path, settings: &Settings) -> io::Result<Self> {
         let mut listed = files_of(settings);
         listed.retain(|name| !is_unowned(Path::new(name)));
-        Ok(Self { listed: Some(listed), ..Self::new(&files.repository, &files.model, &files.settings)? })
+        Ok(Self { listed: Some(listed), ..Self::new(repository, model, file)? })
     }
 
     /// Of the model at `model`, whose settings file lies at `settings` within the repository.

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
 use crate::tests::{
-    floor::Request,
     graph::{FLOAT, Network, Type, one_node, with_metadata},
     onnx::{models, samples},
+    test_node::Request,
 };
 
 fn jpeg(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {
@@ -27,9 +27,9 @@ fn jpeg(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {
 #[tokio::test]
 async fn an_image_gets_labels_and_a_word() {
     let home = lamp(LAMP);
-    let floor = floor(home.path()).await;
-    assert_eq!(floor.state("lamp", 1).tasks, [Task::Predict]);
-    let send = |file: Vec<u8>| floor.send(Request::of("lamp").image(&file));
+    let fixture = floor(home.path()).await;
+    assert_eq!(fixture.state("lamp", 1).tasks, [Task::Predict]);
+    let send = |file: Vec<u8>| fixture.send(Request::of("lamp").image(&file));
 
     let green = prediction(&send(png(8, 8, [51, 255, 0])).await.unwrap());
     let labels = json!([
@@ -49,21 +49,21 @@ async fn an_image_gets_labels_and_a_word() {
 
     let ask = Request::of("lamp").image(&png(8, 8, [51, 255, 0]));
     let two = ask.clone().parameter("top_k", Parameter::Integer(2));
-    assert_eq!(prediction(&floor.send(two).await.unwrap())["labels"].as_array().unwrap().len(), 2);
+    assert_eq!(prediction(&fixture.send(two).await.unwrap())["labels"].as_array().unwrap().len(), 2);
     let high = ask.parameter("threshold", Parameter::Number(0.5));
-    let high = prediction(&floor.send(high).await.unwrap());
+    let high = prediction(&fixture.send(high).await.unwrap());
     assert_eq!((high["labels"].as_array().unwrap().len(), &high["verdict"]), (1, &json!("OK")));
 }
 
 #[tokio::test]
 async fn the_sample_models_judge_their_sample_pictures() {
-    let floor = floor(&models().join("repository")).await;
-    assert_eq!(floor.state("color", 1).tasks, [Task::Predict]);
-    assert_eq!(floor.state("embed", 1).tasks, [Task::Embed]);
-    assert_eq!(floor.state("add", 1).tasks, []);
+    let fixture = floor(&models().join("repository")).await;
+    assert_eq!(fixture.state("color", 1).tasks, [Task::Predict]);
+    assert_eq!(fixture.state("embed", 1).tasks, [Task::Embed]);
+    assert_eq!(fixture.state("add", 1).tasks, []);
     for image in samples("color/labels.json")["images"].as_array().unwrap() {
         let file = fs::read(models().join("samples/color").join(image["file"].as_str().unwrap())).unwrap();
-        let told = prediction(&floor.send(Request::of("color").image(&file)).await.unwrap());
+        let told = prediction(&fixture.send(Request::of("color").image(&file)).await.unwrap());
         assert_eq!((&told["labels"][0]["label"], &told["verdict"]), (&image["label"], &image["verdict"]));
         let off = told["labels"][0]["score"].as_f64().unwrap() - image["score"].as_f64().unwrap();
         assert!(off.abs() < 1e-3, "{told}");
@@ -72,7 +72,7 @@ async fn the_sample_models_judge_their_sample_pictures() {
     for image in sheet["images"].as_array().unwrap().iter().step_by(9) {
         let file = models().join("samples/surface-defects").join(image["file"].as_str().unwrap());
         let request = Request::of("surface-defects").image(&fs::read(file).unwrap());
-        let told = prediction(&floor.send(request).await.unwrap());
+        let told = prediction(&fixture.send(request).await.unwrap());
         assert_eq!(told["labels"][0]["label"], image["expected"]);
         assert_eq!(told["verdict"], if image["expected"] == "ok" { "OK" } else { "NOK" });
     }
@@ -81,7 +81,7 @@ async fn the_sample_models_judge_their_sample_pictures() {
 #[tokio::test]
 async fn what_is_no_image_is_refused_and_the_node_serves_on() {
     let home = lamp(LAMP);
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let green = png(8, 8, [0, 200, 0]);
     let mut huge = green.clone();
     huge[16..24].fill(0x7f);
@@ -92,25 +92,25 @@ async fn what_is_no_image_is_refused_and_the_node_serves_on() {
         (Vec::new(), "it is empty"),
     ];
     for (file, words) in wrong {
-        refused(&floor.send(Request::of("lamp").image(&file)).await.unwrap_err(), words);
+        refused(&fixture.send(Request::of("lamp").image(&file)).await.unwrap_err(), words);
     }
     let two = bytes_tensor([&green[..], &green[..]]).unwrap();
     let two = Request::of("lamp").task(Task::Predict).input(Task::IMAGE, Datatype::Bytes, &[2], two);
-    refused(&floor.send(two).await.unwrap_err(), "takes one image a call");
+    refused(&fixture.send(two).await.unwrap_err(), "takes one image a call");
     let other = Request::of("lamp").task(Task::Predict).floats("x", &[1], &[1.0]);
-    refused(&floor.send(other).await.unwrap_err(), "lamp takes one input of BYTES for predict: image");
+    refused(&fixture.send(other).await.unwrap_err(), "lamp takes one input of BYTES for predict: image");
     let image = Request::of("lamp").image(&green);
     let many = image.clone().parameter("top_k", Parameter::Integer(0));
-    refused(&floor.send(many).await.unwrap_err(), "top_k is a whole number of 1 to 1000");
+    refused(&fixture.send(many).await.unwrap_err(), "top_k is a whole number of 1 to 1000");
     let text = image.clone().parameter("threshold", Parameter::Text("high".to_owned()));
-    refused(&floor.send(text).await.unwrap_err(), "threshold is a number");
-    refused(&floor.send(image.clone().output("label")).await.unwrap_err(), "gives prediction for predict");
+    refused(&fixture.send(text).await.unwrap_err(), "threshold is a number");
+    refused(&fixture.send(image.clone().output("label")).await.unwrap_err(), "gives prediction for predict");
     refused(
-        &floor.send(image.clone().classes("y", 1)).await.unwrap_err(),
+        &fixture.send(image.clone().classes("y", 1)).await.unwrap_err(),
         "classes are taken of a model's own",
     );
-    assert!(floor.send(image).await.is_ok());
-    let done = &floor.statistics(Some("lamp")).await.unwrap()[0];
+    assert!(fixture.send(image).await.is_ok());
+    let done = &fixture.statistics(Some("lamp")).await.unwrap()[0];
     assert_eq!((done.success.count, done.fail.count, done.execution_count), (1, 4, 1));
 }
 
@@ -118,18 +118,18 @@ async fn what_is_no_image_is_refused_and_the_node_serves_on() {
 async fn a_model_without_the_section_says_what_it_can() {
     let home = lamp("");
     put(&home, "plain.onnx", &one_node("Identity", &Type::Row(FLOAT), &Type::Row(FLOAT), &[]));
-    let floor = floor(home.path()).await;
-    let fault = floor.send(Request::of("plain").image(&png(1, 1, [0; 3]))).await.unwrap_err();
+    let fixture = floor(home.path()).await;
+    let fault = fixture.send(Request::of("plain").image(&png(1, 1, [0; 3]))).await.unwrap_err();
     refused(&fault, "plain takes no image: it takes its own tensors alone (x)");
     assert!(fault.message.contains("a section [predict] in its model.toml"), "{fault}");
-    refused(&floor.send(Request::of("plain").texts(&["weld"])).await.unwrap_err(), "section [embed]");
+    refused(&fixture.send(Request::of("plain").texts(&["weld"])).await.unwrap_err(), "section [embed]");
 
     // The short form has its settings beside it, read when it is loaded.
     put(&home, "plain.toml", b"[predict]\n");
-    let told = floor.load("plain").await.unwrap_err();
+    let told = fixture.load("plain").await.unwrap_err();
     assert!(told.message.contains("plain.toml line 1, predict.input: x has the shape [-1]"), "{told}");
     assert!(told.message.contains("what was loaded before keeps serving"), "{told}");
-    assert_eq!(floor.state("plain", 1).state, ModelState::Ready);
+    assert_eq!(fixture.state("plain", 1).state, ModelState::Ready);
 }
 
 #[tokio::test]
@@ -164,24 +164,24 @@ async fn wrong_settings_keep_a_model_from_serving_and_say_where() {
         ("[predict\n", "lamp/model.toml line 1"),
     ];
     let home = lamp("");
-    let floor = floor(home.path()).await;
-    floor.unload("lamp").await.unwrap();
+    let fixture = floor(home.path()).await;
+    fixture.unload("lamp").await.unwrap();
     for (settings, words) in cases {
         put(&home, "lamp/model.toml", settings.as_bytes());
-        assert_eq!(floor.load("lamp").await.unwrap_err().code, FaultCode::ModelRejected);
-        let told = reason(&floor, "lamp");
+        assert_eq!(fixture.load("lamp").await.unwrap_err().code, FaultCode::ModelRejected);
+        let told = reason(&fixture, "lamp");
         assert!(told.contains(words), "{settings}{told}");
     }
     put(&home, "lamp/model.toml", &vec![b'#'; (64 << 10) + 1]);
-    floor.load("lamp").await.unwrap_err();
-    assert!(reason(&floor, "lamp").contains("is larger than 65536 bytes"));
+    fixture.load("lamp").await.unwrap_err();
+    assert!(reason(&fixture, "lamp").contains("is larger than 65536 bytes"));
     put(&home, "lamp/model.toml", b"\xff");
-    floor.load("lamp").await.unwrap_err();
-    assert!(reason(&floor, "lamp").contains("is not UTF-8"));
+    fixture.load("lamp").await.unwrap_err();
+    assert!(reason(&fixture, "lamp").contains("is not UTF-8"));
     put(&home, "lamp/labels.txt", b"red\r\ngreen\nblue\n");
     put(&home, "lamp/model.toml", b"[predict]\nlabels_file = \"labels.txt\"\n");
-    floor.load("lamp").await.unwrap();
-    let told = floor.send(Request::of("lamp").image(&png(8, 8, [0, 0, 99]))).await.unwrap();
+    fixture.load("lamp").await.unwrap();
+    let told = fixture.send(Request::of("lamp").image(&png(8, 8, [0, 0, 99]))).await.unwrap();
     assert_eq!(prediction(&told)["labels"][0]["label"], "blue");
 }
 
@@ -198,8 +198,8 @@ async fn a_second_version_beside_a_single_file_keeps_what_the_first_could() {
     );
     put(&home, "l.txt", b"red\ngreen\nblue\n");
     put(&home, "lamp/2/model.onnx", &fs::read(file("lamp.onnx")).unwrap());
-    let floor = floor(home.path()).await;
-    let green = floor.send(Request::of("lamp").image(&png(8, 8, [51, 255, 0]))).await.unwrap();
+    let fixture = floor(home.path()).await;
+    let green = fixture.send(Request::of("lamp").image(&png(8, 8, [51, 255, 0]))).await.unwrap();
     assert_eq!((green.version, &prediction(&green)["verdict"]), (ModelVersion(2), &json!("OK")));
 }
 
@@ -224,24 +224,24 @@ async fn an_export_of_yolo_serves_pictures_without_any_settings() {
     put(&home, "silent.toml", settings("yolo").as_bytes());
     put(&home, "said.onnx", &rows_of_six(&[]));
     put(&home, "said.toml", settings("end2end").as_bytes());
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
 
     let mut file = Vec::new();
     let dent = [51, 51, 255, 255, 204, 255];
     let pixels = [&dent[..], &[0; 18]].concat();
     PngEncoder::new(&mut file).write_image(&pixels, 6, 4, ExtendedColorType::L8).unwrap();
-    let declared = |model: &str| floor.state(model, 1).engine.unwrap().declared;
+    let declared = |model: &str| fixture.state(model, 1).engine.unwrap().declared;
     let own = r#"{"end2end":"True","names":"{0: 'scratch', 1: 'dent'}","stride":"32","task":"detect"}"#;
     assert_eq!(declared("alone").parameters["metadata"], own);
     assert!(declared("said").is_empty());
     for model in ["alone", "judged", "said"] {
-        let told = prediction(&floor.send(Request::of(model).image(&file)).await.unwrap());
+        let told = prediction(&fixture.send(Request::of(model).image(&file)).await.unwrap());
         let boxes = told["boxes"].as_array().unwrap();
         assert_eq!((boxes.len(), &boxes[0]["label"]), (1, &json!("dent")), "{model}: {told}");
         assert_eq!(boxes[0]["box"], json!([0.2, 0.2, 1.0, 1.0]), "{model}");
         assert_eq!(told.get("verdict"), (model == "judged").then_some(&json!("NOK")), "{model}");
     }
-    let told = reason(&floor, "silent");
+    let told = reason(&fixture, "silent");
     assert!(told.starts_with("silent.toml line 2, predict.boxes: of the output"), "{told}");
     assert!(told.contains("can be read as \"yolov8\"") && told.contains("or as \"end2end\""), "{told}");
 }
@@ -257,7 +257,7 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
     let settings = "[predict]\nlayout = \"nhwc\"\nfilter = \"nearest\"\nboxes = \"yolo\"\n\
                     coordinates = \"relative\"\nlabels = [\"pore\"]\n[predict.verdict]\n";
     put(&home, "find/model.toml", settings.as_bytes());
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let found = async |rows: [[u8; 5]; 3], threshold: Option<f64>| {
         // Each pixel twice, in both directions.
         let twice = |row: [u8; 5]| {
@@ -271,7 +271,7 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
             Some(threshold) => request.parameter("threshold", Parameter::Number(threshold)),
             None => request,
         };
-        prediction(&floor.send(request).await.unwrap())
+        prediction(&fixture.send(request).await.unwrap())
     };
     let pore = [51, 51, 51, 102, 204];
     // The same pore once more and less surely, and what is hardly one.
@@ -299,11 +299,11 @@ async fn broken_config_does_not_take_the_task_from_a_serving_version() {
     put(&home, "lamp/model.toml", b"");
     put(&home, "lamp/config.json", br#"{"architectures": ["ViTForImageClassification"]}"#);
     put(&home, "lamp/preprocessor_config.json", br#"{"size": 8}"#);
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     put(&home, "lamp/config.json", b"{");
-    let told = floor.load("lamp").await.unwrap_err();
+    let told = fixture.load("lamp").await.unwrap_err();
     assert!(told.message.contains("config.json") && told.message.contains("keeps serving"), "{told}");
-    assert!(floor.send(Request::of("lamp").image(&png(8, 8, [0; 3]))).await.is_ok());
+    assert!(fixture.send(Request::of("lamp").image(&png(8, 8, [0; 3]))).await.is_ok());
 }
 
 #[tokio::test]
@@ -318,17 +318,17 @@ async fn files_beside_a_classifier_are_applied() {
         br#"{"image_processor_type": "ViTImageProcessor", "size": 8}"#,
     );
     put(&home, "lamp/model.toml", b"[predict]\n");
-    let floor = floor(home.path()).await;
-    let best = &prediction(&floor.send(Request::of("lamp").image(&png(9, 7, [0, 255, 0]))).await.unwrap())["labels"]
-        [0];
+    let fixture = floor(home.path()).await;
+    let best = &prediction(&fixture.send(Request::of("lamp").image(&png(9, 7, [0, 255, 0]))).await.unwrap())
+        ["labels"][0];
     assert_eq!(best["label"], long);
     // The softmax of -1, 1, -1.
     assert!((best["score"].as_f64().unwrap() - 0.787).abs() < 1e-3, "{best}");
-    let settings = floor.state("lamp", 1).engine.unwrap().tasks.remove(0).settings;
+    let settings = fixture.state("lamp", 1).engine.unwrap().tasks.remove(0).settings;
     let mean = settings.iter().find(|setting| setting.key == "predict.mean").unwrap();
     assert_eq!((mean.value.as_str(), mean.origin.as_str()), ("[0.5, 0.5, 0.5]", "preprocessor_config.json"));
     let heatmap = Request::of("lamp").image(&png(1, 1, [0; 3])).parameter("heatmap", Parameter::Bool(true));
-    refused(&floor.send(heatmap).await.unwrap_err(), "lamp has no heat map");
+    refused(&fixture.send(heatmap).await.unwrap_err(), "lamp has no heat map");
 }
 
 #[tokio::test]
@@ -365,14 +365,14 @@ async fn an_export_of_anomalib_gives_a_verdict_and_a_heat_map() {
     };
     let home = tempfile::tempdir().unwrap();
     put(&home, "seal.onnx", &network.to_bytes());
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let request = |gray| Request::of("seal").image(&png(9, 9, [gray; 3]));
-    let good = prediction(&floor.send(request(0)).await.unwrap());
+    let good = prediction(&fixture.send(request(0)).await.unwrap());
     assert_eq!(
         good,
         json!({"anomaly": {"score": 0.0, "threshold": 0.5, "anomalous": false}, "verdict": "OK"})
     );
     let bad =
-        prediction(&floor.send(request(200).parameter("heatmap", Parameter::Bool(true))).await.unwrap());
+        prediction(&fixture.send(request(200).parameter("heatmap", Parameter::Bool(true))).await.unwrap());
     assert_eq!((&bad["verdict"], &bad["heatmap"]["width"]), (&json!("NOK"), &json!(6)));
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
 use crate::{
     Opening, Outlook, examine_one,
-    tests::{floor::Request, onnx::library},
+    tests::{onnx::library, test_node::Request},
 };
 
 const PANEL: &str = r#"[[steps]]
@@ -37,34 +37,34 @@ fn put_known_answer(home: &TempDir, verdict: &str) {
 #[tokio::test]
 async fn it_gives_a_verdict_until_a_label_of_its_rules_is_gone() {
     let home = panel();
-    let floor = floor(home.path()).await;
-    let info = floor.state("panel", 1);
+    let fixture = floor(home.path()).await;
+    let info = fixture.state("panel", 1);
     assert_eq!(info.tasks, [Task::Predict], "{info:?}");
     assert_eq!(info.engine.unwrap().tasks[0].kind, task_kind::PIPELINE);
-    let send = async |file: &[u8]| floor.send(Request::of("panel").image(file)).await;
+    let send = async |file: &[u8]| fixture.send(Request::of("panel").image(file)).await;
     assert_eq!(prediction(&send(&png(16, 8, [0, 255, 0])).await.unwrap())["verdict"], "OK");
     assert_eq!(prediction(&send(&png(16, 8, [255, 0, 0])).await.unwrap())["verdict"], "NOK");
     refused(&send(b"no image").await.unwrap_err(), "image");
 
     put(&home, "lamp/model.toml", LAMP.replace("red\"", "amber\"").as_bytes());
-    floor.load("lamp").await.unwrap();
-    let reason = reason(&floor, "panel");
+    fixture.load("lamp").await.unwrap();
+    let reason = reason(&fixture, "panel");
     assert!(reason.starts_with("panel/model.toml line 7") && reason.contains("red"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_canary_without_a_label_of_its_rules_is_rolled_back() {
     let home = panel();
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let graph = std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap();
     put(&home, "lamp/2/model.onnx", &graph);
     let settings = format!("rollout = \"50% 1h, 100%\"\n{}", LAMP.replace("red\"", "amber\""));
     put(&home, "lamp/2/model.toml", settings.as_bytes());
-    floor.load("lamp").await.unwrap();
-    let reason = || floor.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
+    fixture.load("lamp").await.unwrap();
+    let reason = || fixture.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
     let is_named = || reason().is_some_and(|reason| reason.contains("does not fit the pipeline panel"));
-    crate::tests::floor::eventually("the rollback", is_named).await;
-    assert_eq!(floor.state("panel", 1).state, ModelState::Ready);
+    crate::tests::test_node::eventually("the rollback", is_named).await;
+    assert_eq!(fixture.state("panel", 1).state, ModelState::Ready);
 }
 
 #[tokio::test]
@@ -76,20 +76,20 @@ async fn canary_of_a_pipeline_or_of_its_step_is_rolled_back_for_its_nok_share() 
     for (model, settings) in [("panel", PANEL.replace("red", "green")), ("lamp", judging("red"))] {
         let home = panel();
         put(&home, "lamp/model.toml", judging("green").as_bytes());
-        let floor = floor(home.path()).await;
+        let fixture = floor(home.path()).await;
         if model == "lamp" {
             put(&home, "lamp/2/model.onnx", &std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap());
         } else {
             put(&home, "panel/1/model.toml", PANEL.as_bytes());
         }
         put(&home, &format!("{model}/2/model.toml"), format!("{limit}{settings}").as_bytes());
-        floor.load(model).await.unwrap();
+        fixture.load(model).await.unwrap();
         for _ in 0..50 {
-            floor.send(Request::of("panel").image(&png(16, 8, [0, 255, 0]))).await.unwrap();
+            fixture.send(Request::of("panel").image(&png(16, 8, [0, 255, 0]))).await.unwrap();
         }
-        let reason = || floor.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
+        let reason = || fixture.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
         let is_named = || reason().is_some_and(|reason| reason.contains("parts are NOK, against 0.0 % of"));
-        crate::tests::floor::eventually(&format!("the rollback of {model}"), is_named).await;
+        crate::tests::test_node::eventually(&format!("the rollback of {model}"), is_named).await;
     }
 }
 
@@ -100,12 +100,12 @@ async fn known_answers_decide_on_a_node_and_in_a_check() {
     let check =
         |opening| examine_one(home.path(), "panel", opening).unwrap().models.remove(0).versions.remove(0);
     put_known_answer(&home, "NOK");
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let wrong = r#"golden/green.json: the output "prediction" has "OK" at /verdict, and should have "NOK""#;
-    assert_eq!(reason(&floor, "panel"), wrong);
+    assert_eq!(reason(&fixture, "panel"), wrong);
     assert_eq!(check(Some(&opening)).reason.as_deref(), Some(wrong));
     put_known_answer(&home, "OK");
-    floor.load("panel").await.unwrap();
+    fixture.load("panel").await.unwrap();
     assert_eq!(check(Some(&opening)).outlook, Outlook::Ready);
 
     std::fs::remove_dir_all(home.path().join("lamp")).unwrap();

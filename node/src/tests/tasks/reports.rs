@@ -8,8 +8,8 @@ use tempfile::TempDir;
 
 use super::{floor, prediction, put, refused};
 use crate::tests::{
-    floor::{Floor, Request},
     onnx::models,
+    test_node::{Request, TestNode},
 };
 
 /// A repository with copies of these sample models.
@@ -34,15 +34,15 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The report for a request, after checking that asking for it changes no output.
-async fn report(floor: &Floor, request: &Request, [min, max]: [f64; 2]) -> Parameters {
-    let plain = floor.send(request.clone()).await.unwrap();
+async fn report(fixture: &TestNode, request: &Request, [min, max]: [f64; 2]) -> Parameters {
+    let plain = fixture.send(request.clone()).await.unwrap();
     assert!(plain.parameters.is_empty());
     let asking = request
         .clone()
         .parameter(score_report::WANTS_CONFIDENCE, Parameter::Bool(true))
         .parameter(score_report::SCORES_MIN, Parameter::Number(min))
         .parameter(score_report::SCORES_MAX, Parameter::Number(max));
-    let reported = floor.send(asking).await.unwrap();
+    let reported = fixture.send(asking).await.unwrap();
     assert_eq!(reported.outputs, plain.outputs);
     reported.parameters
 }
@@ -64,8 +64,8 @@ fn confidence(report: &Parameters) -> f32 {
     confidence as f32
 }
 
-fn output(floor: &Floor, model: &str) -> TaskOutput {
-    floor.state(model, 1).engine.unwrap().tasks.remove(0).output.unwrap()
+fn output(fixture: &TestNode, model: &str) -> TaskOutput {
+    fixture.state(model, 1).engine.unwrap().tasks.remove(0).output.unwrap()
 }
 
 #[tokio::test]
@@ -78,30 +78,30 @@ async fn detectors_report_boxes_below_their_threshold_and_respond_as_before() {
             "[cache]\nbytes_max = 1000000\n[predict]\nthreshold = 0.85\n[predict.verdict]\nok = [\"pore\"]\n";
         put(&home, &format!("yolo-{kind}/model.toml"), settings.as_bytes());
     }
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let image = fs::read(models().join("references/coffee-75x51.png")).unwrap();
     for kind in kinds {
         let model = format!("yolo-{kind}");
         let request = Request::of(&model).image(&image);
-        let plain = prediction(&floor.send(request.clone()).await.unwrap());
+        let plain = prediction(&fixture.send(request.clone()).await.unwrap());
         assert_eq!(plain["verdict"], "OK", "the crack is below the threshold");
         let all = request.clone().parameter("threshold", Parameter::Number(0.65));
-        let expected = scores(&prediction(&floor.send(all).await.unwrap())["boxes"], |score| score <= 0.85);
+        let expected = scores(&prediction(&fixture.send(all).await.unwrap())["boxes"], |score| score <= 0.85);
         // The second report comes from the response cache.
         for _ in 0..2 {
             assert_eq!(
-                report(&floor, &request, [0.65, 0.85]).await[score_report::SCORES],
+                report(&fixture, &request, [0.65, 0.85]).await[score_report::SCORES],
                 expected,
                 "{kind}"
             );
         }
-        let output = output(&floor, &model);
+        let output = output(&fixture, &model);
         assert_eq!(output.box_field, kind.replace("boxes", ""));
         assert_eq!((output.labels, output.verdicts.join("/")), (3, "OK/NOK".to_owned()));
     }
     let half =
         Request::of("yolo-boxes").image(&image).parameter(score_report::SCORES_MIN, Parameter::Number(0.1));
-    refused(&floor.send(half).await.unwrap_err(), "send both");
+    refused(&fixture.send(half).await.unwrap_err(), "send both");
 }
 
 #[tokio::test]
@@ -109,10 +109,10 @@ async fn classifiers_and_entities_report_scores_that_a_threshold_hides() {
     let folders =
         ["repository/color", "repository/embed", "test/text-labels", "test/entities", "test/table-classes"];
     let home = repository(&folders);
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let both = async |request: Request| {
-        let listed = prediction(&floor.send(request.clone()).await.unwrap());
-        (listed, report(&floor, &request.parameter("threshold", Parameter::Number(2.0)), [0.0, 1.0]).await)
+        let listed = prediction(&fixture.send(request.clone()).await.unwrap());
+        (listed, report(&fixture, &request.parameter("threshold", Parameter::Number(2.0)), [0.0, 1.0]).await)
     };
     let document = |model: &str, json: &str| {
         let bytes = bytes_tensor([json.as_bytes()]).unwrap();
@@ -132,11 +132,11 @@ async fn classifiers_and_entities_report_scores_that_a_threshold_hides() {
     assert_eq!(report[score_report::SCORES], scores(&listed["entities"], |_| true));
 
     assert_eq!(
-        output(&floor, "color").labels_hash,
+        output(&fixture, "color").labels_hash,
         TaskOutput::with_labels(["blue", "green", "red"]).labels_hash
     );
-    assert_eq!(output(&floor, "embed").dimensions, 16);
+    assert_eq!(output(&fixture, "embed").dimensions, 16);
     let table =
         TaskOutput { scores: TaskOutput::EXCLUSIVE.to_owned(), ..TaskOutput::with_labels(["good", "worn"]) };
-    assert_eq!(output(&floor, "table-classes"), table);
+    assert_eq!(output(&fixture, "table-classes"), table);
 }

@@ -22,9 +22,9 @@ use tempfile::TempDir;
 
 use super::{floor, lamp, png, prediction, put, reason, refused};
 use crate::tests::{
-    floor::Request,
     graph::{FLOAT, INT64, Network, Type, look_up},
     onnx::{models, samples},
+    test_node::Request,
     workshop::NoBrake,
 };
 
@@ -54,17 +54,17 @@ fn lexicon(settings: &str, masked: bool) -> TempDir {
 async fn texts_become_vectors() {
     for masked in [true, false] {
         let home = lexicon("[embed]\nnormalize = false\n", masked);
-        let floor = floor(home.path()).await;
-        assert_eq!(floor.state("lexicon", 1).tasks, [Task::Embed]);
+        let fixture = floor(home.path()).await;
+        assert_eq!(fixture.state("lexicon", 1).tasks, [Task::Embed]);
         let texts = ["weld", "weld seam pore", "glue", "pore pore"];
-        let answer = floor.send(Request::of("lexicon").texts(&texts)).await.unwrap();
+        let answer = fixture.send(Request::of("lexicon").texts(&texts)).await.unwrap();
         assert_eq!(answer.outputs[Task::EMBEDDING].shape.dims(), [4, 2]);
         let expected = [3.0, 4.0, 3.0, 10.0 / 3.0, 1.0, 1.0, 0.0, -2.0];
         assert_eq!(answer.floats(Task::EMBEDDING), expected);
         let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&answer.outputs[Task::TOKEN_COUNT].bytes);
         assert_eq!(counts, [1, 3, 1, 2]);
         // Without a mask only texts of one length run together.
-        let done = &floor.statistics(None).await.unwrap()[0];
+        let done = &fixture.statistics(None).await.unwrap()[0];
         assert_eq!((done.inference_count, done.execution_count), (4, if masked { 1 } else { 3 }));
         assert_eq!((done.success.count, done.compute_infer.count), (1, 1));
     }
@@ -79,17 +79,17 @@ async fn what_lies_beside_a_model_of_sentence_transformers_is_followed() {
     put(&home, "mixed.onnx", &fs::read(home.path().join("lexicon/1/model.onnx")).unwrap());
     put(&home, "mixed.toml", b"[embed]\n");
     put(&home, "tokenizer.json", &words(&other));
-    let floor = floor(home.path()).await;
-    let answer = floor.send(Request::of("lexicon").texts(&["weld seam pore"])).await.unwrap();
+    let fixture = floor(home.path()).await;
+    let answer = fixture.send(Request::of("lexicon").texts(&["weld seam pore"])).await.unwrap();
     assert_eq!(answer.floats(Task::EMBEDDING), [6.0, 8.0], "the last of two tokens");
-    let told = reason(&floor, "mixed");
+    let told = reason(&fixture, "mixed");
     assert!(told.starts_with("mixed.toml line 1, embed.tokenizer: has 7 tokens"), "{told}");
     assert!(told.contains("another model's"), "{told}");
 
     // One that is too small gives vectors all the same, and may have been made smaller on purpose.
     put(&home, "tokenizer.json", &words(&["[PAD]", "[UNK]"]));
-    floor.load("mixed").await.unwrap();
-    let warnings = floor.state("mixed", 1).engine.unwrap().warnings;
+    fixture.load("mixed").await.unwrap();
+    let warnings = fixture.state("mixed", 1).engine.unwrap().warnings;
     assert!(
         warnings.iter().any(|warning| warning.contains("has 2 tokens, and the model knows")),
         "{warnings:?}"
@@ -117,11 +117,11 @@ async fn texts_whose_vectors_depend_on_their_neighbours_run_one_by_one() {
     put(&home, "small.onnx", &rows.to_bytes());
     put(&home, "small.toml", b"[embed]\n");
     put(&home, "tokenizer.json", &words(&["[PAD]", "[UNK]", "two"]));
-    let floor = floor(home.path()).await;
-    let warnings = floor.state("small", 1).engine.unwrap().warnings;
+    let fixture = floor(home.path()).await;
+    let warnings = fixture.state("small", 1).engine.unwrap().warnings;
     assert!(warnings.iter().any(|warning| warning.starts_with("texts run one by one")), "{warnings:?}");
     let vector = async |texts: &[&str]| {
-        let answer = floor.send(Request::of("small").texts(texts)).await.unwrap();
+        let answer = fixture.send(Request::of("small").texts(texts)).await.unwrap();
         answer.floats(Task::EMBEDDING)[..2].to_vec()
     };
     assert_eq!(vector(&["weld", "two", "seam"]).await, vector(&["weld"]).await);
@@ -146,16 +146,16 @@ async fn labels_and_tokenizers_mean_the_same_however_they_were_saved() {
     }
     put(&home, "lamp/model.toml", b"[predict]\nlabels_file = \"labels.txt\"\n");
     put(&home, "lamp/labels.txt", b"rot\ngr\xfcn\nblau\n");
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     for (at, ((variant, _), _)) in &labels {
         let green = Request::of(&format!("lamp{at}")).image(&png(8, 8, [0, 255, 0]));
-        let green = floor.send(green).await.unwrap_or_else(|fault| panic!("{variant}: {fault}"));
+        let green = fixture.send(green).await.unwrap_or_else(|fault| panic!("{variant}: {fault}"));
         assert_eq!(prediction(&green)["labels"][0]["label"], "gr\u{fc}n", "{variant}");
-        let word = floor.send(Request::of(&format!("words{at}")).texts(&["gr\u{fc}n"])).await;
+        let word = fixture.send(Request::of(&format!("words{at}")).texts(&["gr\u{fc}n"])).await;
         let word = word.unwrap_or_else(|fault| panic!("{variant}: {fault}"));
         assert_eq!(word.floats(Task::EMBEDDING), [0.6, 0.8], "{variant}");
     }
-    let told = reason(&floor, "lamp");
+    let told = reason(&fixture, "lamp");
     assert!(
         told.starts_with("lamp/model.toml line 2, predict.labels_file: labels.txt is not UTF-8: line 2"),
         "{told}"
@@ -165,16 +165,16 @@ async fn labels_and_tokenizers_mean_the_same_however_they_were_saved() {
 #[tokio::test]
 async fn vectors_are_as_the_settings_and_the_request_say() {
     let home = lexicon("[embed]\npooling = \"max\"\nmax_tokens = 2\nprefix = \"weld \"\n", true);
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let ask = |texts: &[&str]| Request::of("lexicon").texts(texts);
     // Of "weld seam pore pore", two tokens are left.
-    let answer = floor.send(ask(&["seam pore pore"])).await.unwrap();
+    let answer = fixture.send(ask(&["seam pore pore"])).await.unwrap();
     assert_eq!(answer.floats(Task::EMBEDDING), [0.6, 0.8]);
     let cut = ask(&["pore"]).parameter("dimensions", Parameter::Unsigned(1)).output(Task::EMBEDDING);
-    let cut = floor.send(cut).await.unwrap();
+    let cut = fixture.send(cut).await.unwrap();
     assert_eq!((cut.floats(Task::EMBEDDING), cut.outputs.len()), (vec![1.0], 1));
     let long = ask(&["pore"]).parameter("dimensions", Parameter::Integer(3));
-    let fault = floor.send(long).await.unwrap_err();
+    let fault = fixture.send(long).await.unwrap_err();
     assert_eq!(fault.code, FaultCode::InvalidParams);
     assert!(fault.message.contains("3 dimensions are asked for, of 2"), "{fault}");
 
@@ -184,20 +184,20 @@ async fn vectors_are_as_the_settings_and_the_request_say() {
         let request = Request::of("lexicon").task(Task::Embed);
         request.input(Task::TOKENS, Datatype::Bytes, &[ids.len() as u64], bytes)
     };
-    let answer = floor.send(tokens(&ids)).await.unwrap();
+    let answer = fixture.send(tokens(&ids)).await.unwrap();
     assert_eq!(answer.floats(Task::EMBEDDING), [0.6, 0.8, 0.6, 0.8]);
     refused(
-        &floor.send(tokens(&[vec![9, 0, 0, 0]])).await.unwrap_err(),
+        &fixture.send(tokens(&[vec![9, 0, 0, 0]])).await.unwrap_err(),
         "text 0: it holds the token 9, of a vocabulary of 5",
     );
-    refused(&floor.send(tokens(&[vec![9, 0]])).await.unwrap_err(), "not four bytes each");
+    refused(&fixture.send(tokens(&[vec![9, 0]])).await.unwrap_err(), "not four bytes each");
 }
 
 #[tokio::test]
 async fn texts_have_limits() {
     let home = lexicon("[embed]\n", true);
-    let floor = floor(home.path()).await;
-    let ask = |texts: &[&str]| floor.send(Request::of("lexicon").texts(texts));
+    let fixture = floor(home.path()).await;
+    let ask = |texts: &[&str]| fixture.send(Request::of("lexicon").texts(texts));
     assert_eq!(ask(&["weld"; 2048]).await.unwrap().outputs[Task::EMBEDDING].shape.dims(), [2048, 2]);
     let many = ask(&["weld"; 2049]).await.unwrap_err();
     assert_eq!(many.code, FaultCode::LimitExceeded);
@@ -206,8 +206,8 @@ async fn texts_have_limits() {
     refused(&ask(&["weld", &"weld ".repeat(60_000)]).await.unwrap_err(), "text 1: it has 300000 bytes");
     let broken = bytes_tensor([&b"\xff"[..]]).unwrap();
     let broken = Request::of("lexicon").task(Task::Embed).input(Task::TEXT, Datatype::Bytes, &[1], broken);
-    refused(&floor.send(broken).await.unwrap_err(), "text 0: it is not UTF-8");
-    let done = &floor.statistics(Some("lexicon")).await.unwrap()[0];
+    refused(&fixture.send(broken).await.unwrap_err(), "text 0: it is not UTF-8");
+    let done = &fixture.statistics(Some("lexicon")).await.unwrap()[0];
     assert_eq!((done.inference_count, done.execution_count), (2048, 64));
     assert_eq!(done.batches.len(), 1);
     assert_eq!(done.batches[0].batch_size, 32);
@@ -232,8 +232,8 @@ async fn a_decoder_runs_with_positions_and_an_empty_cache() {
     };
     put(&home, "lexicon/1/model.onnx", &decoder.to_bytes());
     put(&home, "lexicon/config.json", br#"{"architectures": ["Qwen3ForCausalLM"]}"#);
-    let floor = floor(home.path()).await;
-    let answer = floor.send(Request::of("lexicon").texts(&["weld seam", "weld"])).await.unwrap();
+    let fixture = floor(home.path()).await;
+    let answer = fixture.send(Request::of("lexicon").texts(&["weld seam", "weld"])).await.unwrap();
     assert_eq!(answer.floats(Task::EMBEDDING), [0.0, 1.0, 1.0, 0.0], "the position of the last token");
 }
 
@@ -243,26 +243,26 @@ async fn a_token_classifier_finds_entities_without_settings() {
     let config =
         json!({"architectures": ["BertForTokenClassification"], "id2label": {"0": "O", "1": "B-PART"}});
     put(&home, "lexicon/config.json", config.to_string().as_bytes());
-    let floor = floor(home.path()).await;
-    let answer = floor.send(Request::of("lexicon").image(b"pore seam")).await.unwrap();
+    let fixture = floor(home.path()).await;
+    let answer = fixture.send(Request::of("lexicon").image(b"pore seam")).await.unwrap();
     let entities = prediction(&answer)["entities"].clone();
     assert_eq!(
         (&entities[0]["text"], &entities[0]["start"], entities.get(1)),
         (&json!("seam"), &json!(5), None)
     );
     refused(
-        &floor.send(Request::of("lexicon").image(&png(8, 8, [0; 3]))).await.unwrap_err(),
+        &fixture.send(Request::of("lexicon").image(&png(8, 8, [0; 3]))).await.unwrap_err(),
         "an image was sent",
     );
 }
 
 #[tokio::test]
 async fn the_sample_texts_get_their_vectors() {
-    let floor = floor(&models().join("repository")).await;
+    let fixture = floor(&models().join("repository")).await;
     let sheet = samples("embed.json");
     let rows = sheet["texts"].as_array().unwrap();
     let texts: Vec<&str> = rows.iter().map(|row| row["text"].as_str().unwrap()).collect();
-    let answer = floor.send(Request::of("embed").texts(&texts)).await.unwrap();
+    let answer = fixture.send(Request::of("embed").texts(&texts)).await.unwrap();
     let counts: Vec<u32> = bytemuck::pod_collect_to_vec(&answer.outputs[Task::TOKEN_COUNT].bytes);
     let vectors = answer.floats(Task::EMBEDDING);
     for ((row, count), vector) in rows.iter().zip(counts).zip(vectors.chunks(16)) {
@@ -276,15 +276,15 @@ async fn the_sample_texts_get_their_vectors() {
 async fn a_tokenizer_that_is_wrong_keeps_its_model_from_serving() {
     let home = lexicon("[embed]\n", true);
     put(&home, "lexicon/tokenizer.json", b"{\"model\": 7}");
-    let floor = floor(home.path()).await;
-    assert!(reason(&floor, "lexicon").starts_with("lexicon/model.toml line 1, embed.tokenizer: "));
+    let fixture = floor(home.path()).await;
+    assert!(reason(&fixture, "lexicon").starts_with("lexicon/model.toml line 1, embed.tokenizer: "));
     fs::remove_file(home.path().join("lexicon/tokenizer.json")).unwrap();
-    floor.load("lexicon").await.unwrap_err();
-    assert!(reason(&floor, "lexicon").contains("there is no file tokenizer.json"));
+    fixture.load("lexicon").await.unwrap_err();
+    assert!(reason(&fixture, "lexicon").contains("there is no file tokenizer.json"));
     // Its own version's comes first.
     put(&home, "lexicon/1/tokenizer.json", &words(&["[UNK]", "seam"]));
-    floor.load("lexicon").await.unwrap();
-    let answer = floor.send(Request::of("lexicon").texts(&["seam"])).await.unwrap();
+    fixture.load("lexicon").await.unwrap();
+    let answer = fixture.send(Request::of("lexicon").texts(&["seam"])).await.unwrap();
     let half = 0.5_f32.sqrt();
     assert!(answer.floats(Task::EMBEDDING).iter().all(|value| (value - half).abs() < 1e-6));
 }
@@ -347,9 +347,9 @@ fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
 #[tokio::test]
 async fn who_wants_no_text_cut_is_told_which_is_too_long() {
     let home = lexicon("[embed]\nmax_tokens = 2\n", true);
-    let floor = floor(home.path()).await;
+    let fixture = floor(home.path()).await;
     let ask = |texts: &[&str], truncate| {
-        floor.send(Request::of("lexicon").texts(texts).parameter("truncate", truncate))
+        fixture.send(Request::of("lexicon").texts(texts).parameter("truncate", truncate))
     };
     let texts = ["weld seam", "weld seam pore"];
     ask(&texts, Parameter::Bool(true)).await.unwrap();

@@ -11,7 +11,8 @@ use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest};
 use crate::{
-    TaskContext, TaskError,
+    context::TaskContext,
+    error::TaskError,
     report::Report,
     scores::{best_first, softmax, top},
     text::{

@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest, verdict::Judge};
 use crate::{
-    TaskContext, TaskError,
+    context::TaskContext,
+    error::TaskError,
     report::{Report, confidence},
     scores::{Activation, best_first, top},
     text::prepare_each,

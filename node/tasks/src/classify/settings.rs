@@ -21,7 +21,7 @@ use crate::{
         implied::{self, SEQUENCE_HEAD, TOKEN_HEAD},
         settings::{Keys, Side, TOKENIZER_FILE, TextSettings, keys},
     },
-    verdict::Verdict,
+    verdict::VerdictSettings,
 };
 
 pub(super) const KEYS: Keys = keys!("classify");
@@ -50,7 +50,7 @@ pub(crate) struct Classify {
     pub(super) threshold: Option<f32>,
     pub(super) entities: Option<bool>,
     pub(super) stride: Option<u32>,
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<VerdictSettings>,
 }
 
 impl Default for Classify {
@@ -244,7 +244,7 @@ fn activation(problem_type: Option<&str>, has_one_label: bool) -> Result<Activat
 /// The keys with their defaults and meanings, for the sample file and `lineside models check`.
 pub(super) fn sections(settings: Option<&Classify>) -> Vec<Section> {
     let verdict = settings.and_then(|settings| settings.verdict.as_ref());
-    let Verdict { ok, min_score, pass, fail } = verdict.cloned().unwrap_or_default();
+    let VerdictSettings { ok, min_score, pass, fail } = verdict.cloned().unwrap_or_default();
     let verdict_rows = vec![
         open(
             "ok",

@@ -4,7 +4,7 @@ use lineside_node_repository::settings::SettingError;
 
 use crate::{
     scores::{Activation, best_first, top},
-    verdict::Verdict,
+    verdict::VerdictSettings,
 };
 
 /// The score from which a label with a sigmoid applies.
@@ -25,13 +25,13 @@ impl Judge {
     /// # Errors
     /// A label is unknown, a word is unusable, or the verdict would be the same for every text.
     pub(super) fn new(
-        verdict: &Verdict,
+        verdict: &VerdictSettings,
         labels: &[String],
         activation: Activation,
     ) -> Result<Self, SettingError> {
         const OK: &str = "classify.verdict.ok";
         const MIN_SCORE: &str = "classify.verdict.min_score";
-        let Verdict { ok, min_score, pass, fail } = verdict.clone();
+        let VerdictSettings { ok, min_score, pass, fail } = verdict.clone();
         let is_multi_label = activation == Activation::Sigmoid;
         if ok.is_empty() && !is_multi_label {
             return Err(SettingError::new(OK, "names no label, so that no text would pass"));
@@ -81,7 +81,11 @@ mod tests {
 
     fn judge(ok: &[&str], labels: &[&str], activation: Activation) -> Result<Judge, SettingError> {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        Judge::new(&Verdict { ok: owned(ok), ..Verdict::default() }, &owned(labels), activation)
+        Judge::new(
+            &VerdictSettings { ok: owned(ok), ..VerdictSettings::default() },
+            &owned(labels),
+            activation,
+        )
     }
 
     #[test]

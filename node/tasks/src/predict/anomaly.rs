@@ -142,11 +142,11 @@ mod tests {
     use super::*;
     use crate::{
         predict::{image::decode, response::parsed},
-        verdict::Verdict,
+        verdict::VerdictSettings,
     };
 
     fn decoded(score: f32, decision: f32, options: Options) -> Result<Vec<u8>, String> {
-        let judge = Judge::new(&Verdict::default(), &[], THRESHOLD).unwrap();
+        let judge = Judge::new(&VerdictSettings::default(), &[], THRESHOLD).unwrap();
         let detector = AnomalyDetector {
             threshold: THRESHOLD,
             expects_probability: true,

@@ -13,7 +13,7 @@ use super::{
     settings::{Channels, CropRounding, Filter, Layout, Predict, Resize},
 };
 use crate::{
-    TaskError,
+    error::TaskError,
     fitting::{ModelContext, names, position},
 };
 

@@ -17,7 +17,7 @@ use super::{
     image_check, numbers, predictions,
     resample::{THREAD_BYTES_MIN, bytes_read, in_parallel},
 };
-use crate::{TaskContext, TaskError};
+use crate::{context::TaskContext, error::TaskError};
 
 /// Most bytes that the resizes of a group read and write, unless one region has more: 50 crops for an ImageNet
 /// classifier, or four tiles for YOLO. It bounds the memory of inputs, and the time between checks of the deadline.

@@ -4,7 +4,7 @@ use lineside_node_repository::settings::effective::{Row, Section, float, floats,
 
 use crate::{
     predict::{image_check::ImageCheckSettings, settings::Predict},
-    verdict::Verdict,
+    verdict::VerdictSettings,
 };
 
 pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
@@ -22,7 +22,7 @@ pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
             name: "predict.verdict",
             is_there: verdict.is_some(),
             about: "The verdict. The top label decides it; with a sigmoid or boxes, any label outside `ok`.",
-            rows: self::verdict(verdict.unwrap_or(&Verdict::default())),
+            rows: self::verdict(verdict.unwrap_or(&VerdictSettings::default())),
         },
         Section {
             name: "predict.image_check",
@@ -334,7 +334,7 @@ fn shapes(predict: &Predict) -> Vec<Row> {
     ]
 }
 
-fn verdict(Verdict { ok, min_score, pass, fail }: &Verdict) -> Vec<Row> {
+fn verdict(VerdictSettings { ok, min_score, pass, fail }: &VerdictSettings) -> Vec<Row> {
     vec![
         open(
             "ok",

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::image_check::ImageCheckSettings;
 use crate::scores::Activation;
-use crate::verdict::Verdict;
+use crate::verdict::VerdictSettings;
 
 /// The section `[predict]`. `rows.rs` documents each key and its default.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -48,7 +48,7 @@ pub(crate) struct Predict {
     pub(crate) heatmap_output: Option<String>,
     pub(crate) embedding: Option<Embedding>,
     pub(crate) use_config: bool,
-    pub(crate) verdict: Option<Verdict>,
+    pub(crate) verdict: Option<VerdictSettings>,
     pub(crate) image_check: Option<ImageCheckSettings>,
 }
 

@@ -2,7 +2,7 @@
 
 use lineside_node_repository::settings::SettingError;
 
-use crate::verdict::Verdict;
+use crate::verdict::VerdictSettings;
 
 /// `[predict.verdict]`, checked against the labels.
 #[derive(Clone, Debug)]
@@ -19,7 +19,11 @@ impl Judge {
     ///
     /// # Errors
     /// The section names an unknown label, or a word is not valid.
-    pub(super) fn new(verdict: &Verdict, labels: &[String], score_min: f32) -> Result<Self, SettingError> {
+    pub(super) fn new(
+        verdict: &VerdictSettings,
+        labels: &[String],
+        score_min: f32,
+    ) -> Result<Self, SettingError> {
         verdict.check_labels(labels, "predict.verdict.ok")?;
         verdict.check_words("predict.verdict.pass", "predict.verdict.fail")?;
         Ok(Self {

@@ -6,7 +6,7 @@ use lineside_node_repository::settings::SettingError;
 use lineside_wire::{Datatype, TensorSpec};
 
 use super::settings::{Table, check_names};
-use crate::{ModelContext, fitting::names, verdict::Verdict};
+use crate::{ModelContext, fitting::names, verdict::VerdictSettings};
 
 pub(super) const MIN_SCORE: &str = "table.verdict.min_score";
 
@@ -24,7 +24,7 @@ pub(super) struct Outputs {
     pub(super) labels: Vec<String>,
     /// The index of each value that the label output can have.
     pub(super) indices: HashMap<String, usize>,
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<VerdictSettings>,
 }
 
 /// The classes as the label output has them, in the order of the scores.
@@ -105,7 +105,7 @@ impl Outputs {
         self.label.into_iter().chain(self.numbers).collect()
     }
 
-    fn check_verdict(&self, verdict: &Verdict) -> Result<(), SettingError> {
+    fn check_verdict(&self, verdict: &VerdictSettings) -> Result<(), SettingError> {
         let reject = |key, reason: &str| Err(SettingError::new(key, reason));
         if !self.is_classifier() {
             return reject(

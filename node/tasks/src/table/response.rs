@@ -11,7 +11,7 @@ use super::{
     outputs::{MIN_SCORE, NO_PROBABILITIES, Outputs},
 };
 use crate::{
-    TaskError,
+    error::TaskError,
     numbers::{elements, floats},
     scores::{best_first, top},
 };

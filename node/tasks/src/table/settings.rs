@@ -9,7 +9,7 @@ use lineside_node_repository::settings::{
 use serde::Deserialize;
 
 use super::{cell::quoted, number::Decimal};
-use crate::verdict::Verdict;
+use crate::verdict::VerdictSettings;
 
 /// The section `[table]`. [`sections`] describes its keys.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -20,7 +20,7 @@ pub(crate) struct Table {
     pub(super) decimal: Option<Decimal>,
     pub(super) output: Option<String>,
     pub(super) labels: Option<Vec<String>>,
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<VerdictSettings>,
 }
 
 pub(super) fn sections(table: Option<&Table>) -> Vec<Section> {
@@ -36,7 +36,7 @@ pub(super) fn sections(table: Option<&Table>) -> Vec<Section> {
             name: "table.verdict",
             is_there: verdict.is_some(),
             about: "The verdict of each row, by its label. The table passes if all of its rows do.",
-            rows: verdict_rows(verdict.unwrap_or(&Verdict::default())),
+            rows: verdict_rows(verdict.unwrap_or(&VerdictSettings::default())),
         },
     ]
 }
@@ -81,7 +81,7 @@ fn table_rows(Table { columns, allow_missing, decimal, output, labels, verdict: 
     ]
 }
 
-fn verdict_rows(verdict: &Verdict) -> Vec<Row> {
+fn verdict_rows(verdict: &VerdictSettings) -> Vec<Row> {
     let ok = Some(&verdict.ok).filter(|ok| !ok.is_empty());
     vec![
         open("ok", ok.and_then(written), "none (required)", "[\"good\"]", "Labels that pass."),

@@ -10,7 +10,11 @@ use lineside_wire::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{TEXTS_MAX, files::NAME_CHARS_MAX};
-use crate::{TaskError, invalid, number, only_input, report::ReportRequest, wanted, whole};
+use crate::{
+    error::{TaskError, invalid},
+    parameters::{number, only_input, wanted, whole},
+    report::ReportRequest,
+};
 
 /// Largest request document, in bytes: 8 KiB for each of the most texts. Parsing takes up to ten times as much.
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;

@@ -15,7 +15,7 @@ use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{TaskContext, TaskError, Tasks, imply_task, numbers::elements, schema};
+use crate::{context::TaskContext, error::TaskError, imply_task, numbers::elements, schema, tasks::Tasks};
 
 pub(crate) fn seeded() -> Config {
     Config { rng_seed: RngSeed::Fixed(1), ..Config::default() }

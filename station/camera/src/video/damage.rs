@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::FrameInfo;
-use crate::CameraError;
+use crate::error::CameraError;
 
 /// Frame intervals from which the usual one is taken.
 const INTERVALS: usize = 32;

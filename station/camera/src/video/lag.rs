@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::CameraError;
+use crate::error::CameraError;
 
 /// How much slower a camera's clock may run than this machine's: 200 ppm. Any more would hide a lag that grows slowly.
 const DRIFT_MAX: f64 = 0.0002;

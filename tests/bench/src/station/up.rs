@@ -7,6 +7,7 @@ use lineside_lab::{
     Http, LOOK_EVERY, command,
     trays::{CLASSIFIER, DETECTOR, PIPELINE},
 };
+use lineside_wire::wall_clock;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -106,5 +107,5 @@ impl Up {
 }
 
 pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    wall_clock().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

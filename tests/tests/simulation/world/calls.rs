@@ -144,7 +144,7 @@ impl World {
                 conn.sent_since.get_or_insert(self.now);
             }
         }
-        let times = self.sky.borrow_mut().fly(packet.from, packet.to);
+        let times = self.network.borrow_mut().fly(packet.from, packet.to);
         for time in times {
             self.set(self.now + time, Happening::Arrives(packet));
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::{
     super::{
         ledger::Ended,
+        network::Faults,
         node::Manner,
         plan::Trouble,
-        sky::Faults,
         wires::{Load, Packet},
     },
     Happening, World,
@@ -23,20 +23,20 @@ impl World {
         let trouble = self.plan.spells[place].trouble.clone();
         self.note(|| format!("BEGINS {trouble:?}"));
         match trouble {
-            Trouble::Weather(faults) => {
-                self.sky.borrow_mut().faults = faults;
+            Trouble::LinkFaults(faults) => {
+                self.network.borrow_mut().faults = faults;
                 self.weather_well_since = None;
             }
             Trouble::Parted(far) => {
                 let members = 1..=self.plan.members();
                 let pairs = members.clone().flat_map(|a| members.clone().map(move |b| (a, b)));
                 let cut = pairs.filter(|(a, b)| far.contains(a) != far.contains(b));
-                self.sky.borrow_mut().closed.extend(cut);
+                self.network.borrow_mut().closed.extend(cut);
             }
-            Trouble::OneWay { from, to } => drop(self.sky.borrow_mut().closed.insert((from, to))),
+            Trouble::OneWay { from, to } => drop(self.network.borrow_mut().closed.insert((from, to))),
             Trouble::Pause(n) => {
                 self.unwell(n);
-                self.floor.pause(n);
+                self.cluster.pause(n);
                 if let Some(node) = self.nodes.get_mut(&n) {
                     node.paused = true;
                 }
@@ -53,7 +53,7 @@ impl World {
                 if let Some(node) = self.nodes.get_mut(&n) {
                     node.draining = true;
                 }
-                self.floor.change(n, |own| own.draining = true);
+                self.cluster.change(n, |own| own.draining = true);
             }
             Trouble::Slander { .. } => self.slander(place),
             Trouble::Rush(times) => self.rush = times,
@@ -64,13 +64,13 @@ impl World {
         let trouble = self.plan.spells[place].trouble.clone();
         self.note(|| format!("ENDS {trouble:?}"));
         match trouble {
-            Trouble::Weather(_) => {
-                self.sky.borrow_mut().faults = Faults::default();
+            Trouble::LinkFaults(_) => {
+                self.network.borrow_mut().faults = Faults::default();
                 self.weather_well_since = Some(self.now);
             }
             Trouble::Parted(_) | Trouble::OneWay { .. } => self.reopen(place),
             Trouble::Pause(n) => {
-                self.floor.resume(n);
+                self.cluster.resume(n);
                 if let Some(node) = self.nodes.get_mut(&n) {
                     node.paused = false;
                     self.release(n);
@@ -107,11 +107,11 @@ impl World {
             Trouble::OneWay { from, to } => (*from, *to) == (a, b),
             _ => false,
         };
-        let mut sky = self.sky.borrow_mut();
-        let (still, opened) = std::mem::take(&mut sky.closed)
+        let mut network = self.network.borrow_mut();
+        let (still, opened) = std::mem::take(&mut network.closed)
             .into_iter()
             .partition(|way| others.iter().any(|trouble| closes(trouble, *way)));
-        sky.closed = still;
+        network.closed = still;
         let opened: std::collections::BTreeSet<(u8, u8)> = opened;
         self.opened.extend(opened.into_iter().map(|way| (way, self.now)));
     }
@@ -143,7 +143,7 @@ impl World {
 
     fn crash(&mut self, n: u8) {
         self.down.insert(n);
-        self.floor.kill(n);
+        self.cluster.kill(n);
         if let Some(node) = self.nodes.get_mut(&n) {
             (node.up, node.well_since) = (false, None);
             node.forget();
@@ -179,18 +179,18 @@ impl World {
     fn restart(&mut self, n: u8, forgetful: bool) {
         self.down.remove(&n);
         let now = self.now;
-        self.floor.advance(now);
+        self.cluster.advance(now);
         if forgetful {
             let others: Vec<u8> = (1..=self.plan.members()).filter(|other| *other != n).collect();
-            self.floor.start_with(n, self.first_state(n), &others);
+            self.cluster.start_with(n, self.first_state(n), &others);
         } else {
-            self.floor.start_by_memory(n);
+            self.cluster.start_by_memory(n);
         }
         if let Some(node) = self.nodes.get_mut(&n) {
             node.restart();
             let load = node.load();
             self.well(n);
-            self.floor.change(n, |own| own.load = load);
+            self.cluster.change(n, |own| own.load = load);
         } else {
             self.start_gateway(n);
         }
@@ -204,7 +204,7 @@ impl World {
             .map(|node| node.conns.iter().map(|(id, (g, _))| (*id, *g)).collect())
             .unwrap_or_default();
         for (conn, gateway) in conns {
-            let times = self.sky.borrow_mut().fly(n, gateway);
+            let times = self.network.borrow_mut().fly(n, gateway);
             for time in times {
                 let packet = Packet { conn, from: n, to: gateway, load: Load::Reset };
                 self.set(self.now + time, Happening::Arrives(packet));
@@ -226,7 +226,7 @@ impl World {
                     let node = &self.nodes[&n];
                     let done = node.running.is_empty() && node.queue.is_empty();
                     let late = since(place) + DRAIN_MAX <= self.now;
-                    Some((n, done || late, self.floor.has_left(n)))
+                    Some((n, done || late, self.cluster.has_left(n)))
                 }
                 _ => None,
             })
@@ -236,7 +236,7 @@ impl World {
                 self.note(|| format!("node {n} has left"));
                 self.stop(n);
             } else if may_leave {
-                self.floor.leave(n);
+                self.cluster.leave(n);
             }
         }
     }
@@ -250,7 +250,7 @@ impl World {
         let is_away = |n: u8| self.down.contains(&n) || self.nodes.get(&n).is_some_and(|node| node.paused);
         if !is_away(by) && !is_away(about) {
             for to in (1..=self.plan.members()).filter(|to| *to != by && !is_away(*to)) {
-                self.floor.slander(by, to, about);
+                self.cluster.slander(by, to, about);
             }
         }
         self.set(self.now + SLANDER_EVERY, Happening::Slander(place));

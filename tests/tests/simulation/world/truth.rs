@@ -34,11 +34,11 @@ impl World {
             return Vec::new();
         }
         let statistics = own.pool.balancer().statistics(self.now.into_std());
-        let sky = self.sky.borrow();
+        let network = self.network.borrow();
         let is_good = |(n, process): &(&u8, &Node)| {
             let ways = [(gateway, **n), (**n, gateway)];
             let open = |way: &(u8, u8)| {
-                !sky.closed.contains(way) && self.opened.get(way).is_none_or(|at| *at <= settled)
+                !network.closed.contains(way) && self.opened.get(way).is_none_or(|at| *at <= settled)
             };
             let last = |list: &BTreeMap<u8, Instant>| list.get(*n).copied();
             let works = well(process.well_since)
@@ -91,7 +91,7 @@ impl World {
         let slow = |trouble: &Trouble| match trouble {
             Trouble::Manner(m, manner) => *m == n && matches!(manner, Manner::Hangs | Manner::Slow(_)),
             Trouble::Drain(m) => *m == n,
-            Trouble::Weather(_) => true,
+            Trouble::LinkFaults(_) => true,
             // What the node has sent is not acknowledged, so it sends it again: signs of life, though it hears nothing.
             Trouble::OneWay { from, to } => (*from, *to) == (gateway, n),
             _ => false,
@@ -133,8 +133,8 @@ impl World {
             .map(|(n, node)| (*n, node.load()))
             .collect();
         for (n, load) in loads {
-            if self.floor.own(n).load != load {
-                self.floor.change(n, |own| own.load = load);
+            if self.cluster.own(n).load != load {
+                self.cluster.change(n, |own| own.load = load);
             }
         }
         self.look_at_drains();
@@ -185,10 +185,10 @@ impl World {
             return Some(format!("request {place} is still under way"));
         }
         for seer in 1..=self.plan.members() {
-            let view = self.floor.view(seer);
+            let view = self.cluster.view(seer);
             for of in 1..=self.plan.members() {
                 let is_right = |member: &Member| {
-                    let own = self.floor.own(of);
+                    let own = self.cluster.own(of);
                     let usable = member.standing == Standing::Alive && member.is_usable();
                     usable && (member.epoch == own.epoch) && member.address == own.address
                 };
@@ -199,7 +199,7 @@ impl World {
                             "{seer} sees {of} as {:?}, epoch {} of {}, usable {}",
                             member.standing,
                             member.epoch,
-                            self.floor.own(of).epoch,
+                            self.cluster.own(of).epoch,
                             member.is_usable()
                         ));
                     }

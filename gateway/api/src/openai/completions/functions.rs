@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use lineside_gateway_core::{bounded::List, errors::invalid};
+use lineside_gateway_core::{errors::invalid, json::bounded::List};
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};

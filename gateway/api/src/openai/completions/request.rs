@@ -3,10 +3,9 @@
 use std::borrow::Cow;
 
 use lineside_gateway_core::{
-    bounded::List,
     errors::invalid,
     inference::{GenerationOptions, MESSAGES_FIELDS, PROMPT_FIELDS, Prompt},
-    lenient::whole,
+    json::{bounded::List, lenient::whole},
 };
 use lineside_wire::Fault;
 use serde::Deserialize;

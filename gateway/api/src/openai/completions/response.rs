@@ -5,7 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use lineside_gateway_core::{headers::new_request_id, inference::FinishedGeneration};
+use lineside_gateway_core::{inference::FinishedGeneration, transport::headers::new_request_id};
 use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -282,10 +282,10 @@ struct Delta<'a> {
 }
 
 impl Head {
-    pub(super) fn new(form: Form, model: &str) -> Self {
+    pub(super) fn new(form: Form, model: &str, now: SystemTime) -> Self {
         let prefix = if form == Form::Text { "cmpl" } else { "chatcmpl" };
         let id = new_request_id();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             form,
             id: format!("{prefix}-{}", id.to_str().unwrap_or_default()),
@@ -437,7 +437,7 @@ mod tests {
             end: Some(end()),
             ..FinishedGeneration::default()
         };
-        let chat = read(&Head::new(Form::Chat, "talk").whole(&[text]));
+        let chat = read(&Head::new(Form::Chat, "talk", UNIX_EPOCH).whole(&[text]));
         let choice = &chat["choices"][0];
         assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b", "refusal": null}));
         assert_eq!(
@@ -469,13 +469,14 @@ mod tests {
     #[test]
     fn calls_of_tools_stand_beside_the_text_and_are_numbered_in_a_stream() {
         let text = FinishedGeneration { tool_calls: vec![call("look")], ..FinishedGeneration::default() };
-        let message = &read(&Head::new(Form::Chat, "talk").whole(&[text]))["choices"][0]["message"];
+        let message =
+            &read(&Head::new(Form::Chat, "talk", UNIX_EPOCH).whole(&[text]))["choices"][0]["message"];
         let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
         let expected = json!({"role": "assistant", "content": null, "refusal": null,
             "tool_calls": [{"id": "abc234567", "type": "function", "function": function}]});
         assert_eq!(*message, expected);
 
-        let mut head = Head::new(Form::Chat, "talk");
+        let mut head = Head::new(Form::Chat, "talk", UNIX_EPOCH);
         let item = |calls: &[&str]| GeneratedItem {
             tool_calls: calls.iter().copied().map(call).collect(),
             ..GeneratedItem::default()
@@ -493,7 +494,7 @@ mod tests {
 
     #[test]
     fn a_streamed_answer_says_first_whose_it_is_and_last_why_it_ended() {
-        let mut head = Head::new(Form::Chat, "talk");
+        let mut head = Head::new(Form::Chat, "talk", UNIX_EPOCH);
         let first = read(&head.chunk(0, &token("a")));
         assert_eq!(first["choices"][0]["delta"], json!({"role": "assistant", "content": "a"}));
         assert_eq!(first["object"], "chat.completion.chunk");
@@ -503,7 +504,7 @@ mod tests {
         assert_eq!(last["choices"][0]["delta"], json!({}));
         assert_eq!(last["choices"][0]["finish_reason"], "length");
         assert_eq!(read(&head.usage_chunk())["usage"]["completion_tokens"], 2);
-        let mut head = Head::new(Form::Text, "talk");
+        let mut head = Head::new(Form::Text, "talk", UNIX_EPOCH);
         assert_eq!(read(&head.chunk(1, &token("a")))["choices"][0]["text"], "a");
     }
 }

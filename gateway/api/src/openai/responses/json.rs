@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use lineside_gateway_core::{
-    bounded::{List, Named},
     errors::{excerpt, invalid},
+    json::bounded::{List, Named},
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,9 @@
 //! Reads a request as a chat with its options. Pure.
 
 use lineside_gateway_core::{
-    bounded::Named,
     errors::{excerpt, invalid},
     inference::{GenerationOptions, MESSAGES_FIELDS, Prompt, check_fields},
-    lenient,
+    json::{bounded::Named, lenient},
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};

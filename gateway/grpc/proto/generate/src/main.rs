@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .build_server(false)
         .build_transport(false)
-        .bytes(AS_BYTES)
+        .extern_path(".inference", "::lineside_gateway_grpc::messages")
         .out_dir(&client)
         .compile_fds(descriptors)?;
     Ok(())
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn index(fingerprint: u64) -> String {
     format!(
         "//! Made by `just grpc-code` out of `gateway/grpc/proto/{SOURCE}`: change that, and make it anew.\n\n\
-         pub(crate) mod inference;\n\n\
+         pub mod inference;\n\n\
          /// FNV-1a of the text that this was made of.\n\
          pub(crate) const SOURCE_FINGERPRINT: u64 = {fingerprint:#018x};\n"
     )

@@ -1,6 +1,6 @@
 //! The rows of the methods in [`manage`](crate::manage).
 
-use lineside_gateway_core::auth::Permission;
+use lineside_gateway_core::admission::auth::Permission;
 use lineside_wire::method;
 
 use super::{JSON, Method, Param, Row, needed, optional, params::MODEL, row};

@@ -1,6 +1,6 @@
 //! The rows of the methods about inspection records.
 
-use lineside_gateway_core::auth::Permission;
+use lineside_gateway_core::admission::auth::Permission;
 use lineside_gateway_records::Call;
 use lineside_wire::{Fault, gateway_method};
 

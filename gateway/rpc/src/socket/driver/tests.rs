@@ -3,9 +3,9 @@
 use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply};
 use lineside_gateway_core::{
-    auth::Origin,
+    admission::auth::Origin,
     cluster::{Administration, InferenceBackend, JobBackend, Membership, ModelRegistry, Telemetry},
-    shared::Shared,
+    gateway::shared::Shared,
 };
 use lineside_wire::{ClusterId, ClusterStatus, MembersResult, ModelInfo, NodeId};
 use tokio::io::DuplexStream;

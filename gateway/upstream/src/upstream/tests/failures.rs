@@ -1,6 +1,6 @@
 //! Upstreams that are down, slow, busy or misconfigured.
 
-use crate::mock::upstream;
+use crate::{Forwarding, UpstreamReply, mock::upstream};
 use std::fs;
 
 use UpstreamFailure::*;

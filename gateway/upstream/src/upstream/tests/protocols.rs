@@ -1,9 +1,11 @@
 //! What is sent and understood. The formats are those of Triton's protocol documents, and of this gateway's API.
 
-use lineside_wire::{ModelVersion, Parameter, bytes_elements, bytes_tensor, split_tensors};
+use lineside_wire::{
+    InferParams, ModelVersion, Parameter, Task, bytes_elements, bytes_tensor, split_tensors,
+};
 
 use super::*;
-use crate::mock::Mock;
+use crate::{Forwarding, mock::Mock};
 
 #[tokio::test]
 async fn tensors_travel_as_binary_data_in_both_directions() {

@@ -21,7 +21,7 @@ async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
     };
     let (standing, leaving, owner) = (Arc::default(), CancellationToken::new(), Owner::Anybody);
     let models = Serving::default();
-    let desk = Desk {
+    let state = SessionState {
         config: &config,
         standing: &standing,
         store: &store,
@@ -32,29 +32,29 @@ async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
         size_limit: SizeLimit::default(),
         results: None,
     };
-    let mut keeper = Keeper {
+    let mut session = EdgeNodeSession {
         node: EdgeNode::new("leipzig", &member, None, &["add".to_owned()]),
         results: broadcast::Sender::new(1).subscribe(),
         asked: FuturesUnordered::new(),
         is_reached: Arc::default(),
-        desks: vec![&desk],
+        desks: vec![&state],
         member: &member,
     };
-    keeper.node.begin(now());
+    session.node.begin(now());
 
-    let ask = |keeper: &mut Keeper<'_>, part: usize| {
-        let said = keeper.request("add", format!("{{\"a\":[{part}],\"b\":[2]}}"));
+    let ask = |session: &mut EdgeNodeSession<'_>, part: usize| {
+        let said = session.request("add", format!("{{\"a\":[{part}],\"b\":[2]}}"));
         String::from_utf8_lossy(&said.last().unwrap().payload).into_owned()
     };
     for part in 0..COMMANDS_MAX {
-        assert!(!ask(&mut keeper, part).contains("not accepted"));
+        assert!(!ask(&mut session, part).contains("not accepted"));
     }
-    assert!(ask(&mut keeper, COMMANDS_MAX).contains("too many requests"));
-    assert_eq!(keeper.asked.len(), COMMANDS_MAX);
+    assert!(ask(&mut session, COMMANDS_MAX).contains("too many requests"));
+    assert_eq!(session.asked.len(), COMMANDS_MAX);
 
     // One of them finds room, and makes some.
-    assert!(keeper.asked.next().await.unwrap().is_none());
-    assert!(!ask(&mut keeper, COMMANDS_MAX + 1).contains("not accepted"));
+    assert!(session.asked.next().await.unwrap().is_none());
+    assert!(!ask(&mut session, COMMANDS_MAX + 1).contains("not accepted"));
     leaving.cancel();
-    assert!(ask(&mut keeper, COMMANDS_MAX + 2).contains("shutting down"));
+    assert!(ask(&mut session, COMMANDS_MAX + 2).contains("shutting down"));
 }

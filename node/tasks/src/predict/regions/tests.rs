@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    Tasks,
     predict::image::tests::encode,
     schema,
+    tasks::Tasks,
     text::testing::{seeded, spec},
 };
 
@@ -130,7 +130,7 @@ fn file([left, top, right, bottom]: Region, channels: u32, is_bmp: bool) -> Vec<
     encode([right - left, bottom - top], channels, &bytes, is_bmp)
 }
 
-fn fit(tasks: &Tasks, file: Vec<u8>, regions: &[Region]) -> Result<crate::Request, Fault> {
+fn fit(tasks: &Tasks, file: Vec<u8>, regions: &[Region]) -> Result<crate::tasks::Request, Fault> {
     let image = Arc::new(DecodedImage::decode(file.into()).unwrap());
     tasks.fit_regions(&"m".parse().unwrap(), image, regions.to_vec())
 }

@@ -8,7 +8,9 @@ use lineside_wire::{Datatype, Fault, FaultCode, Tensor, TensorSpec, bytes_elemen
 use serde_json::{Value, json};
 
 use crate::{
-    ModelContext, TaskContext, TaskError,
+    ModelContext,
+    context::TaskContext,
+    error::TaskError,
     kind::{Handler as _, TaskKind as _},
     numbers::floats,
     origins::Origins,

@@ -1,0 +1,21 @@
+//! The proof that the sender of a renewal request holds the key of an expired certificate.
+
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use lineside_wire::RenewExpiredParams;
+
+use crate::x509::sha256;
+
+/// Label of the TLS exporter that the proof is bound to; its context is empty.
+pub const RENEW_EXPORTER_LABEL: &[u8] = b"EXPORTER-lineside-renew-v1";
+
+/// What a proof is about. Each part has a fixed length, and the text differs from that of every other signature of such
+/// a key: what is signed here is good for nothing else.
+pub(crate) fn proven(exporter: &[u8; 32], csr: &[u8]) -> Vec<u8> {
+    [b"lineside renewal proof v1\0", &exporter[..], &sha256(csr)[..]].concat()
+}
+
+/// Whether the holder of this public key made the proof, for this connection and this request.
+pub(crate) fn is_proven(public_key: &[u8], params: &RenewExpiredParams, exporter: &[u8; 32]) -> bool {
+    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, public_key);
+    key.verify(&proven(exporter, &params.csr), &params.proof).is_ok()
+}

@@ -1,0 +1,90 @@
+//! Tasks: inputs other than tensors, which a node pre- and postprocesses.
+
+use serde::{Deserialize, Serialize};
+
+use crate::TaskOutput;
+
+/// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
+/// model's settings say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Task {
+    /// An image, a text or a table to labels, boxes, scores and a verdict. The one input is one element of BYTES:
+    /// [`Task::IMAGE`], a JPEG, PNG, BMP or TIFF file, or [`Task::DOCUMENT`], which is JSON, CSV or plain text. The one output
+    /// is [`Task::PREDICTION`], one element of BYTES: a JSON document.
+    Predict,
+    /// Texts to vectors. The one input is [`Task::TEXT`], BYTES of shape `[n]`, or [`Task::TOKENS`]. The outputs are
+    /// [`Task::EMBEDDING`], FP32 of shape `[n, d]`, and [`Task::TOKEN_COUNT`], UINT32 of shape `[n]`.
+    Embed,
+}
+
+impl Task {
+    /// Input of [`Task::Predict`].
+    pub const IMAGE: &str = "image";
+    /// Input of [`Task::Predict`] for a model of texts or tables.
+    pub const DOCUMENT: &str = "document";
+    /// Optional parameter of [`Task::DOCUMENT`]: its media type. Without it, the first bytes decide.
+    pub const CONTENT_TYPE: &str = "content_type";
+    /// Output of [`Task::Predict`].
+    pub const PREDICTION: &str = "prediction";
+    /// Input of [`Task::Embed`].
+    pub const TEXT: &str = "text";
+    /// Another input of [`Task::Embed`]: BYTES of shape `[n]`, each element the ids of one text's tokens as
+    /// little-endian `u32`s.
+    pub const TOKENS: &str = "tokens";
+    /// Output of [`Task::Embed`].
+    pub const EMBEDDING: &str = "embedding";
+    /// Output of [`Task::Embed`]: the tokens of each text.
+    pub const TOKEN_COUNT: &str = "token_count";
+
+    /// Its name, as in a document.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Predict => "predict",
+            Self::Embed => "embed",
+        }
+    }
+}
+
+/// A task of a loaded model.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TaskInfo {
+    /// Its section in `model.toml`, which decides what a request holds: one of the constants of this type.
+    pub section: String,
+    /// What it does, such as `object detection`: one of [`task_kind`](crate::task_kind).
+    pub kind: String,
+    /// The settings that it runs with.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<EffectiveSetting>,
+    /// What its results hold; absent where a list has no room for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<TaskOutput>,
+}
+
+impl TaskInfo {
+    /// [`Task::Predict`] of an image.
+    pub const PREDICT: &str = "predict";
+    /// [`Task::Embed`].
+    pub const EMBED: &str = "embed";
+    /// [`Task::Predict`] of texts: labels or named entities.
+    pub const CLASSIFY: &str = "classify";
+    /// [`Task::Predict`] of a query and documents.
+    pub const RERANK: &str = "rerank";
+    /// [`Task::Predict`] of JSON records or CSV.
+    pub const TABLE: &str = "table";
+}
+
+/// A setting that a task runs with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct EffectiveSetting {
+    /// With its section: `predict.mean`.
+    pub key: String,
+    /// In TOML; a long one is truncated.
+    pub value: String,
+    /// Where it came from: `model.toml`, another file, or `default`.
+    pub origin: String,
+}

@@ -1,0 +1,153 @@
+//! The description of each task, which nodes, gateways, jobs, routes, the command line and the web UI all read.
+
+use serde::Serialize;
+
+use crate::{ModelInfo, Task, TaskInfo};
+
+/// What a task takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InputMedia {
+    /// An image file.
+    Image,
+    /// Plain text, or JSON with texts.
+    Text,
+    /// A JSON object.
+    Json,
+    /// CSV, or JSON records.
+    Table,
+}
+
+/// One task.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct TaskSpec {
+    /// Its name: its section in `model.toml`, and [`TaskInfo::section`].
+    pub section: &'static str,
+    /// Its task on the wire. Released members reject unknown ones, so several share one.
+    pub task: Task,
+    /// What it takes.
+    pub media: InputMedia,
+    /// Its default route; `{model}` stands for the model's name.
+    pub path: &'static str,
+    /// A request's JSON, for messages and examples; empty for an image.
+    pub example: &'static str,
+    /// Whether a route may send its requests to an upstream.
+    #[serde(skip)]
+    pub can_leave: bool,
+    /// The input of one request, for messages: "an image".
+    #[serde(skip)]
+    pub input: &'static str,
+    /// Inputs in general, for messages: "images".
+    #[serde(skip)]
+    pub inputs: &'static str,
+    /// What a model with it does, for messages: "takes images".
+    #[serde(skip)]
+    pub action: &'static str,
+}
+
+const PREDICT_PATH: &str = "/v2/models/{model}/predict";
+
+impl TaskSpec {
+    /// Every task.
+    pub const ALL: &[&Self] = &[Self::PREDICT, Self::CLASSIFY, Self::RERANK, Self::TABLE, Self::EMBED];
+
+    /// Labels, boxes, an anomaly score or a vector for an image.
+    pub const PREDICT: &Self = &Self {
+        section: TaskInfo::PREDICT,
+        task: Task::Predict,
+        media: InputMedia::Image,
+        path: PREDICT_PATH,
+        example: "",
+        can_leave: true,
+        input: "an image",
+        inputs: "images",
+        action: "takes images",
+    };
+
+    /// Labels or named entities for texts.
+    pub const CLASSIFY: &Self = &Self {
+        section: TaskInfo::CLASSIFY,
+        task: Task::Predict,
+        media: InputMedia::Text,
+        path: PREDICT_PATH,
+        example: r#"{"text": "…"}"#,
+        can_leave: true,
+        input: "a text",
+        inputs: "texts to classify",
+        action: "takes texts",
+    };
+
+    /// The order of documents for a query.
+    pub const RERANK: &Self = &Self {
+        section: TaskInfo::RERANK,
+        task: Task::Predict,
+        media: InputMedia::Json,
+        path: "/v1/rerank",
+        example: r#"{"query": "…", "documents": ["…"]}"#,
+        can_leave: true,
+        input: "a query and documents",
+        inputs: "documents to rerank",
+        action: "reranks documents",
+    };
+
+    /// Classes or values for the rows of a table.
+    pub const TABLE: &Self = &Self {
+        section: TaskInfo::TABLE,
+        task: Task::Predict,
+        media: InputMedia::Table,
+        path: PREDICT_PATH,
+        example: r#"[{"temperature": 71.5}]"#,
+        can_leave: true,
+        input: "a table",
+        inputs: "tables",
+        action: "takes JSON records or CSV",
+    };
+
+    /// Vectors for texts.
+    pub const EMBED: &Self = &Self {
+        section: TaskInfo::EMBED,
+        task: Task::Embed,
+        media: InputMedia::Text,
+        path: "/v1/embeddings",
+        example: r#"{"input": ["…"]}"#,
+        can_leave: true,
+        input: "texts",
+        inputs: "texts",
+        action: "creates embeddings",
+    };
+
+    /// What a model does for this task on the wire; `None` if it lists no such task.
+    #[must_use]
+    pub fn of(model: &ModelInfo, task: Task) -> Option<&'static Self> {
+        let mut specs =
+            Self::ALL.iter().copied().filter(|spec| spec.task == task && model.tasks.contains(&task));
+        let is_listed = |spec: &&Self| {
+            model.engine.iter().flat_map(|engine| &engine.tasks).any(|info| info.section == spec.section)
+        };
+        // Released nodes and shortened lists name no section for the first of each.
+        specs.clone().find(is_listed).or_else(|| specs.next())
+    }
+
+    /// Its default route for this model.
+    #[must_use]
+    pub fn path_for(&self, model: &str) -> String {
+        self.path.replace("{model}", model)
+    }
+
+    /// Whether it takes an image.
+    #[must_use]
+    pub fn takes_image(&self) -> bool {
+        self.media == InputMedia::Image
+    }
+
+    /// Lists the sections of these tasks for a message: "[predict], [table] or [embed]".
+    #[must_use]
+    pub fn sections(is_wanted: impl Fn(&Self) -> bool) -> String {
+        let wanted = Self::ALL.iter().filter(|spec| is_wanted(spec));
+        let names: Vec<_> = wanted.map(|spec| format!("[{}]", spec.section)).collect();
+        match names.split_last() {
+            Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+            _ => names.concat(),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Which keys a caller may create and revoke: only those that can do nothing that it cannot. Pure.
+
+use std::{sync::Arc, time::Duration};
+
+use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, ApiKeyRow};
+use lineside_wire::{API_KEY_LOCAL_ONLY, ApiKey, allows_method, matches_pattern, method};
+
+use super::{Auth, Caller, Who, seconds};
+
+/// What a key may do that outlives the login which created it. A login that is overheard leaves no operator behind.
+const LASTING_METHODS: [&str; 8] = [
+    method::INFER,
+    method::MODELS_LIST,
+    method::MODELS_GET,
+    method::MODELS_STATISTICS,
+    method::CLUSTER_MEMBERS,
+    method::CLUSTER_STATUS,
+    method::CLUSTER_WATCH,
+    API_KEY_LOCAL_ONLY,
+];
+
+/// Requests per second, and at once.
+type Quota = (u32, u32);
+
+/// The bounds of the keys that one caller manages.
+pub struct Delegation {
+    /// `None` for an admin's certificate, which has no bounds.
+    own: Option<Arc<ApiKey>>,
+    is_login: bool,
+    /// It is a login that was given the passphrase of the CA key.
+    has_passphrase: bool,
+    /// The CA key has a passphrase that the member lacks.
+    is_ca_locked: bool,
+    /// The gateway's limit for keys without their own.
+    default_quota: Option<Quota>,
+    /// In seconds since 1970.
+    now: u64,
+}
+
+/// What a caller asks of a new key. What it leaves out is as for its own key.
+#[derive(Debug, Default)]
+pub struct KeyRequest {
+    pub name: String,
+    pub methods: Vec<String>,
+    pub models: Option<Vec<String>>,
+    pub lifetime: Option<Duration>,
+    pub rate: Option<u32>,
+    pub burst: Option<u32>,
+    pub local_only: Option<bool>,
+}
+
+impl Auth {
+    /// The bounds of a caller that may manage keys.
+    pub fn delegation(&self, caller: &Caller) -> Delegation {
+        let own = match &caller.who {
+            Who::Key(key) => Some(Arc::clone(key)),
+            Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
+        };
+        let config = self.config.get();
+        let set = |number: u32| (number > 0).then_some(number);
+        Delegation {
+            is_login: own.as_ref().is_some_and(|key| self.is_login(key)),
+            has_passphrase: own.as_ref().is_some_and(|key| self.login.has_passphrase(*key.id)),
+            is_ca_locked: false,
+            own,
+            default_quota: quota(set(config.rate_per_second), set(config.burst)),
+            now: seconds(self.clock.now()),
+        }
+    }
+}
+
+impl Delegation {
+    /// Sets whether the CA key has a passphrase that the member lacks.
+    #[must_use]
+    pub fn with_ca_locked(self, is_ca_locked: bool) -> Self {
+        Self { is_ca_locked, ..self }
+    }
+
+    /// Completes a request. Returns it with the key's end, in seconds since 1970.
+    ///
+    /// # Errors
+    /// The key would exceed the caller's; the text says in what.
+    pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
+        let KeyRequest { name, mut methods, models, lifetime, rate, burst, local_only } = request;
+        let own = self.own.as_deref();
+        let is_named = methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY);
+        if !is_named && local_only.unwrap_or_else(|| own.is_some_and(ApiKey::is_local_only)) {
+            methods.push(API_KEY_LOCAL_ONLY.to_owned());
+        }
+        let models = models.or_else(|| Some(own?.models.clone())).unwrap_or_else(|| vec!["*".to_owned()]);
+        let (rate, burst) = match own {
+            Some(own) if rate.is_none() => (own.rate, burst.or(own.burst)),
+            _ => (rate, burst),
+        };
+        let latest = self.latest_end(&methods);
+        let end = match lifetime {
+            Some(lifetime) => self.now.saturating_add(lifetime.as_secs()),
+            None => (self.now + API_KEY_LIFETIME.as_secs()).min(latest.unwrap_or(u64::MAX)),
+        };
+        self.check_rights(&models, &methods, quota(rate, burst))?;
+        if let Some(latest) = latest.filter(|latest| *latest < end) {
+            let left = latest.saturating_sub(self.now);
+            return Err(if self.lacks_passphrase() {
+                format!(
+                    "it must expire with the login, within {left} s, because the CA key has a passphrase that \
+                     `lineside login` was not given"
+                )
+            } else {
+                format!("with these methods it must expire within {left} s")
+            });
+        }
+        let lifetime = Some(Duration::from_secs(end.saturating_sub(self.now)));
+        Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
+    }
+
+    /// Whether the caller may know of a key: it names no model outside the caller's scope.
+    pub fn sees(&self, row: &ApiKeyRow) -> bool {
+        self.own.as_ref().is_none_or(|own| row.models.iter().all(|pattern| covers_models(own, pattern)))
+    }
+
+    /// # Errors
+    /// The key exceeds the caller's; the text says in what.
+    pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), String> {
+        self.check_rights(&row.models, &row.methods, quota(row.rate, row.burst))?;
+        // A login is shorter than nearly every key, and must be able to revoke one that leaked.
+        let own_end = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
+        if own_end.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
+            return Err("it expires later than the caller's key".to_owned());
+        }
+        Ok(())
+    }
+
+    const fn lacks_passphrase(&self) -> bool {
+        self.is_login && self.is_ca_locked && !self.has_passphrase
+    }
+
+    fn latest_end(&self, methods: &[String]) -> Option<u64> {
+        if self.is_login
+            && !self.lacks_passphrase()
+            && methods.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str()))
+        {
+            return Some(self.now + API_KEY_LIFETIME.as_secs());
+        }
+        self.own.as_ref()?.expires
+    }
+
+    fn check_rights(
+        &self,
+        models: &[String],
+        methods: &[String],
+        asked: Option<Quota>,
+    ) -> Result<(), String> {
+        let Some(own) = &self.own else { return Ok(()) };
+        // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
+        let has = |entry: &String| own.methods.iter().any(|pattern| allows_method(pattern, entry));
+        if let Some(entry) = methods.iter().find(|entry| *entry != API_KEY_LOCAL_ONLY && !has(entry)) {
+            return Err(format!("the caller may not call {entry:?}"));
+        }
+        if let Some(pattern) = models.iter().find(|pattern| !covers_models(own, pattern)) {
+            return Err(format!("the caller may not use the models {pattern:?}"));
+        }
+        if own.is_local_only() && !methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY) {
+            return Err("the caller is local-only, and this key is not".to_owned());
+        }
+        let own_quota = quota(own.rate, own.burst);
+        let Some((rate, burst)) = own_quota.or(self.default_quota) else { return Ok(()) };
+        // A key without a limit of its own has that of each gateway, which can be higher.
+        if asked.map_or(own_quota.is_some(), |asked| rate < asked.0 || burst < asked.1) {
+            return Err(format!("the caller is limited to a rate of {rate} and a burst of {burst}"));
+        }
+        Ok(())
+    }
+}
+
+fn quota(rate: Option<u32>, burst: Option<u32>) -> Option<Quota> {
+    rate.map(|rate| (rate, burst.unwrap_or(rate)))
+}
+
+fn covers_models(own: &ApiKey, pattern: &str) -> bool {
+    own.models.iter().any(|own| matches_pattern(own, pattern))
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_certs::{ApiKeyId, ApiKeyState};
+
+    use super::*;
+
+    const NOW: u64 = 1_000;
+    const HOUR: u64 = 3_600;
+
+    fn texts(texts: &[&str]) -> Vec<String> {
+        texts.iter().map(|text| (*text).to_owned()).collect()
+    }
+
+    fn of(models: &[&str], methods: &[&str], rate: Option<u32>) -> Delegation {
+        let own = ApiKey {
+            id: [1; 8].into(),
+            hash: [2; 32].into(),
+            name: "anna".to_owned(),
+            models: texts(models),
+            methods: texts(methods),
+            expires: Some(NOW + HOUR),
+            rate,
+            burst: None,
+        };
+        Delegation {
+            own: Some(Arc::new(own)),
+            is_login: false,
+            has_passphrase: false,
+            is_ca_locked: false,
+            default_quota: None,
+            now: NOW,
+        }
+    }
+
+    fn asking(methods: &[&str]) -> KeyRequest {
+        KeyRequest { methods: texts(methods), ..KeyRequest::default() }
+    }
+
+    #[test]
+    fn what_is_left_out_is_the_callers_own() {
+        let own = of(&["weld-*"], &["infer", "local-only"], Some(5));
+        let (order, end) = own.order(asking(&["infer"])).unwrap();
+        assert_eq!((order.models, order.methods), (texts(&["weld-*"]), texts(&["infer", "local-only"])));
+        assert_eq!((order.rate, end), (Some(5), NOW + HOUR));
+    }
+
+    #[test]
+    fn a_pattern_is_covered_only_by_one_that_matches_all_that_it_matches() {
+        let own = of(&["weld-*", "*-v2"], &["infer", "models.*"], None);
+        let with =
+            |model: &str| own.order(KeyRequest { models: Some(texts(&[model])), ..asking(&["infer"]) });
+        assert!(["weld-a", "weld-*", "weld-a*", "a*-v2"].iter().all(|model| with(model).is_ok()));
+        assert!(["*", "weld*", "*weld-a", "*-v*"].iter().all(|model| with(model).is_err()));
+        assert!(own.order(asking(&["models.l*"])).is_ok() && own.order(asking(&["*"])).is_err());
+        assert!(of(&["*"], &["*"], None).order(asking(&["records"])).is_err());
+    }
+
+    #[test]
+    fn a_rate_of_its_own_does_not_lift_that_of_the_gateway() {
+        let own = Delegation { default_quota: Some((10, 20)), ..of(&["*"], &["infer"], None) };
+        let with = |rate, burst| own.order(KeyRequest { rate, burst, ..asking(&["infer"]) }).is_ok();
+        assert!(with(None, None) && with(Some(10), Some(20)));
+        assert!(!with(Some(11), None) && !with(Some(1), Some(21)));
+    }
+
+    #[test]
+    fn only_a_clients_key_outlives_a_login_which_revokes_keys_of_any_age() {
+        let key = of(&["*"], &["infer", "records"], None);
+        let row = ApiKeyRow {
+            id: ApiKeyId([3; 8]),
+            name: "mes".to_owned(),
+            models: texts(&["*"]),
+            methods: texts(&["records"]),
+            created: None,
+            expires: None,
+            rate: None,
+            burst: None,
+            state: ApiKeyState::Live,
+        };
+        assert!(key.may_revoke(&row).is_err());
+        let login = Delegation { is_login: true, ..key };
+        assert_eq!(login.may_revoke(&row), Ok(()));
+        assert_eq!(login.order(asking(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
+        assert_eq!(login.order(asking(&["infer", "records"])).unwrap().1, NOW + HOUR);
+        let longer = Some(Duration::from_secs(HOUR + 1));
+        assert!(login.order(KeyRequest { lifetime: longer, ..asking(&["records"]) }).is_err());
+        let locked = login.with_ca_locked(true);
+        assert_eq!(locked.order(asking(&["infer"])).unwrap().1, NOW + HOUR);
+        let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..asking(&["infer"]) };
+        assert!(locked.order(lasting).unwrap_err().contains("passphrase"));
+        let trusted = Delegation { has_passphrase: true, ..locked };
+        assert_eq!(trusted.order(asking(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
+    }
+}

@@ -1,0 +1,188 @@
+//! Logins to the web UI: keys of this gateway alone, which are in no trust list and end with the process.
+//!
+//! One is made at each start, for a browser on the same machine: who can read that terminal can end the process, too.
+//! Others are sessions in the operator role, each for a single-use code of `lineside login`.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use http::{HeaderMap, StatusCode};
+use lineside_certs::{KeyRole, WholeApiKey};
+use lineside_wire::{ApiKey, NAMED_METHODS};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Auth, Caller, Origin, UNAUTHENTICATED, Who, seconds,
+    sessions::{Operator, SESSION_LIFETIME, Sessions},
+};
+use crate::{config::Tls, errors::Rejection, transport::proxies};
+
+/// How long it can be used: long enough to set a cluster up, too short to be forgotten in the history of a browser.
+pub const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
+
+/// What every code begins with; 32 hexadecimal digits follow.
+const CODE_MARK: &str = "lsc_";
+
+/// The logins of one gateway.
+#[derive(Default)]
+pub(crate) struct Logins {
+    of_start: OnceLock<Arc<ApiKey>>,
+    is_start_ended: AtomicBool,
+    /// Locked only for keys that are in no trust list.
+    sessions: Mutex<Sessions>,
+}
+
+/// The params of `login.create`. Not `Debug`: the passphrase is a secret.
+#[derive(Serialize, Deserialize)]
+pub struct LoginParams {
+    /// Who logs in, for the log and for corrections.
+    pub name: String,
+    /// The passphrase of the CA key, with which the session can create keys that outlast it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase: Option<String>,
+}
+
+/// The result of `login.create`. Not `Debug`: the code is a secret.
+#[derive(Serialize, Deserialize)]
+pub struct LoginCode {
+    /// What `POST /v1/login` takes.
+    pub code: String,
+    /// In seconds since 1970.
+    pub expires: u64,
+    /// The gateway's address for other machines.
+    pub http: String,
+    /// Where its certificate for HTTPS comes from.
+    pub tls: Tls,
+    /// Keys that the session creates end with it, for lack of the CA key's passphrase.
+    #[serde(default)]
+    pub lacks_passphrase: bool,
+}
+
+/// The response of `POST /v1/login`.
+// Not `Debug`: the key is a secret.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LoginSession")]
+pub struct Session {
+    /// Used like an API key.
+    key: String,
+    /// In seconds since 1970.
+    expires: u64,
+}
+
+impl Logins {
+    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn of_start(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
+        let is_valid = |key: &&Arc<ApiKey>| *key.id == id && !key.is_over(now);
+        self.of_start.get().filter(is_valid).filter(|_| !self.is_start_ended.load(Relaxed)).cloned()
+    }
+
+    /// Whether the session with this id was given the passphrase of the CA key.
+    pub(super) fn has_passphrase(&self, id: [u8; 8]) -> bool {
+        self.sessions().has_passphrase(id)
+    }
+
+    /// The login with this id, if it is valid now.
+    pub(super) fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
+        self.of_start(id, now).or_else(|| self.sessions().get(id, now))
+    }
+}
+
+impl Auth {
+    /// Makes the login of this start, for the next quarter of an hour. Only the first one counts.
+    pub fn make_login(&self) -> WholeApiKey {
+        let methods = ["*"].iter().chain(&NAMED_METHODS).map(|method| (*method).to_owned()).collect();
+        let expires = seconds(self.clock.now() + LOGIN_LIFETIME);
+        let (key, known) = new_key("the login of this start".to_owned(), methods, expires);
+        let _the_first_stays = self.login.of_start.set(Arc::new(known));
+        key
+    }
+
+    /// Makes a single-use code for a session at this gateway, which is reached at `http`.
+    pub fn make_login_code(&self, operator: Operator, http: SocketAddr) -> LoginCode {
+        let secret: u128 = rand::random();
+        let expires = self.login.sessions().add_code(secret, operator, seconds(self.clock.now()));
+        let code = format!("{CODE_MARK}{secret:032x}");
+        LoginCode {
+            code,
+            expires,
+            http: http.to_string(),
+            tls: self.config.get().tls,
+            lacks_passphrase: false,
+        }
+    }
+
+    /// Exchanges a code for a session.
+    ///
+    /// # Errors
+    /// 401: the code is not valid. 429: this address has shown more of those than it may.
+    pub fn log_in(&self, code: &str, address: IpAddr) -> Result<Session, Rejection> {
+        let now = seconds(self.clock.now());
+        let secret = code.strip_prefix(CODE_MARK).and_then(|digits| u128::from_str_radix(digits, 16).ok());
+        let Some(operator) = secret.and_then(|secret| self.login.sessions().take_code(secret, now)) else {
+            self.count_guess(address)?;
+            let text = "this login link was used, has expired or is for another machine: `lineside login` \
+                        prints a new one";
+            return Err(Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text));
+        };
+        let expires = now + SESSION_LIFETIME.as_secs();
+        let (key, known) = new_key(operator.name, KeyRole::Operator.methods(), expires);
+        tracing::info!(name = known.name, id = %key.id(), from = %address, "an operator logged in");
+        self.login.sessions().begin(known, operator.has_passphrase);
+        Ok(Session { key: key.to_string(), expires })
+    }
+
+    /// Ends the caller's login, if it has one.
+    pub fn log_out(&self, caller: &Caller) {
+        let Who::Key(key) = &caller.who else { return };
+        self.login.sessions().end(*key.id);
+        if self.login.of_start.get().is_some_and(|login| login.hash == key.hash) {
+            self.login.is_start_ended.store(true, Relaxed);
+        }
+    }
+
+    /// The valid login that a text is. That of the start must come from this machine.
+    pub(super) fn find_login(
+        &self,
+        text: &[u8],
+        origin: &Origin,
+        headers: &HeaderMap,
+    ) -> Option<Arc<ApiKey>> {
+        let shown: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
+        let (id, now) = (shown.id().0, seconds(self.clock.now()));
+        let of_start = self
+            .login
+            .of_start(id, now)
+            .filter(|_| proxies::is_from_here(self.config.get().http.ip(), origin.address, headers));
+        of_start.or_else(|| self.login.sessions().get(id, now)).filter(|known| shown.is(known))
+    }
+
+    /// Whether a key that a caller came with is a login that is still valid.
+    pub fn is_login(&self, key: &ApiKey) -> bool {
+        self.login.get(*key.id, seconds(self.clock.now())).is_some_and(|login| login.hash == key.hash)
+    }
+}
+
+fn new_key(name: String, methods: Vec<String>, expires: u64) -> (WholeApiKey, ApiKey) {
+    let key = WholeApiKey::random();
+    let known = ApiKey {
+        id: key.id().0.into(),
+        hash: key.hash().into(),
+        name,
+        models: vec!["*".to_owned()],
+        methods,
+        expires: Some(expires),
+        rate: None,
+        burst: None,
+    };
+    (key, known)
+}

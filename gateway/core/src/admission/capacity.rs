@@ -1,0 +1,175 @@
+//! Limits the concurrent requests and connections of a gateway.
+
+use std::{
+    collections::{HashMap, hash_map::RandomState},
+    hash::BuildHasher as _,
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use lineside_wire::{Fault, FaultCode};
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::{
+    limit::{Client, ClientKey, Overload, Shares, machine_at},
+    rejections::RejectionCounters,
+};
+use crate::{config::LiveConfig, errors::spread};
+
+/// Retry-After while all permits are taken: most requests take less, so some are free by then.
+const CROWDED_RETRY_MS: u64 = 500;
+
+/// The open requests and connections, for the metrics.
+#[derive(Clone, Default)]
+pub struct CapacityGauges {
+    pub in_flight: Gauge,
+    pub connections: Gauge,
+}
+
+/// Hands out permits for requests and connections.
+pub struct Capacity {
+    config: LiveConfig,
+    in_flight: Shares,
+    connections: AtomicUsize,
+    /// Connections by address: at most one entry per connection. Locked when one opens or closes.
+    by_address: Mutex<HashMap<u128, usize>>,
+    /// Of this process, so that clients cannot choose whose share they use.
+    secret: RandomState,
+    gauges: CapacityGauges,
+    rejections: Arc<RejectionCounters>,
+}
+
+impl Capacity {
+    pub(crate) fn new(
+        config: LiveConfig,
+        gauges: CapacityGauges,
+        rejections: Arc<RejectionCounters>,
+    ) -> Arc<Self> {
+        let in_flight = Shares::of(config.get().in_flight_max);
+        Arc::new(Self {
+            config,
+            in_flight,
+            connections: AtomicUsize::new(0),
+            by_address: Mutex::default(),
+            secret: RandomState::new(),
+            gauges,
+            rejections,
+        })
+    }
+
+    /// Takes a permit for one request of this client.
+    ///
+    /// # Errors
+    /// `BUSY`, at once: there is none.
+    pub fn enter(self: &Arc<Self>, client: ClientKey) -> Result<Permit, Fault> {
+        let client = self.sharer(client);
+        self.in_flight.enter(client).map_err(|overload| self.overload(overload))?;
+        self.gauges.in_flight.inc();
+        Ok(Permit { capacity: Arc::clone(self), client })
+    }
+
+    fn release(&self, client: Client) {
+        self.in_flight.leave(client);
+        self.gauges.in_flight.dec();
+    }
+
+    /// Rejects a request whose body would be read in vain. It takes no permit, so that a slow body blocks nobody.
+    pub fn has_room(&self, client: ClientKey) -> Result<(), Fault> {
+        if self.in_flight.is_free_for_all() {
+            return Ok(());
+        }
+        self.in_flight.has_room(self.sharer(client)).map_err(|overload| self.overload(overload))
+    }
+
+    /// The client whose share of the permits a request uses. An unverified name also counts for its address.
+    fn sharer(&self, client: ClientKey) -> Client {
+        let own = self.secret.hash_one(client);
+        let account = match client {
+            ClientKey::Name { address, .. } => self.secret.hash_one(ClientKey::Address(address)),
+            _ => own,
+        };
+        Client::of(own, account)
+    }
+
+    fn overload(&self, overload: Overload) -> Fault {
+        self.rejections.overload(overload);
+        let max = self.config.get().in_flight_max;
+        let text = match overload {
+            Overload::Full => {
+                format!(
+                    "the gateway is at its limit of {max} concurrent requests (in_flight_max); try again \
+                     shortly"
+                )
+            }
+            Overload::Share(own) => format!(
+                "the gateway has {own} requests of yours in flight, and reserves the rest of its {max} slots \
+                 (in_flight_max) for other clients; wait for responses before you send more"
+            ),
+        };
+        Fault::new(FaultCode::Busy, text).retry_after_ms(spread(CROWDED_RETRY_MS, rand::random()))
+    }
+
+    /// Takes a permit for one connection from this address.
+    ///
+    /// # Errors
+    /// There is none; the text says which setting allows no more.
+    pub fn connect(self: &Arc<Self>, from: IpAddr) -> Result<Connection, &'static str> {
+        let from = machine_at(from);
+        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_address = by_address.get(&from).copied().unwrap_or_default();
+        let config = self.config.get();
+        if config.connections_per_address_max <= of_address {
+            return Err("your address has reached its connection limit (connections_per_address_max)");
+        }
+        if !take(&self.connections, config.connections_max) {
+            return Err("the gateway has reached its connection limit (connections_max)");
+        }
+        by_address.insert(from, of_address + 1);
+        self.gauges.connections.inc();
+        Ok(Connection { capacity: Arc::clone(self), from })
+    }
+
+    fn disconnect(&self, from: u128) {
+        self.connections.fetch_sub(1, Ordering::Relaxed);
+        self.gauges.connections.dec();
+        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = by_address.get_mut(&from) {
+            *count -= 1;
+            if *count == 0 {
+                by_address.remove(&from);
+            }
+        }
+    }
+}
+
+fn take(taken: &AtomicUsize, max: usize) -> bool {
+    let add = |count: usize| (count < max).then_some(count + 1);
+    taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+}
+
+/// One of the gateway's `in_flight_max` requests, released when dropped.
+pub struct Permit {
+    capacity: Arc<Capacity>,
+    client: Client,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.capacity.release(self.client);
+    }
+}
+
+/// The permit for one connection, released when dropped.
+pub struct Connection {
+    capacity: Arc<Capacity>,
+    from: u128,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.capacity.disconnect(self.from);
+    }
+}

@@ -1,0 +1,147 @@
+//! Connects the [`Exchange`] with a gateway's limits. The member calls these methods; no request does.
+
+use std::{
+    sync::{MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use lineside_wire::{NodeId, UsageReport};
+
+use super::{Exchange, Limit, RateLimits, clients::Bucket};
+
+impl RateLimits {
+    /// Starts or continues counting use for the cluster. Call it every [`EXCHANGE_INTERVAL`](super::EXCHANGE_INTERVAL).
+    pub fn count_usage(&self, now: Instant) {
+        self.collect(self.exchange().get_or_insert_with(|| Exchange::new(rand::random(), now)), now);
+    }
+
+    /// Stops counting use for the cluster. Debts that clients have run out by themselves.
+    pub fn stop_counting_usage(&self) {
+        let mut exchange = self.exchange();
+        *exchange = None;
+        let (limits, keys) = (self.limits.load(), self.keys.load());
+        limits.all().chain(keys.limiters()).for_each(|limiter| limiter.clients.stop_counting());
+    }
+
+    /// What this gateway has admitted; `None` while it does not count.
+    pub fn usage_report(&self, now: Instant) -> Option<UsageReport> {
+        let mut exchange = self.exchange();
+        let exchange = exchange.as_mut()?;
+        self.collect(exchange, now);
+        Some(exchange.report(self.limit_settings()))
+    }
+
+    /// Subtracts another gateway's use, from a report that was `requested` then.
+    pub fn subtract_usage(&self, peer: NodeId, report: &UsageReport, requested: Instant, now: Instant) {
+        let mut exchange = self.exchange();
+        let Some(exchange) = exchange.as_mut() else { return };
+        // First the own use, or the cluster's debt would replace it.
+        self.collect(exchange, now);
+        let (limits, keys) = (self.limits.load(), self.keys.load());
+        let limiter_of = |limit, bucket| match (limit, bucket) {
+            (Limit::Client, Bucket::Key(id)) => keys.limit_of_id(id).or_else(|| limits.get(limit)),
+            _ => limits.get(limit),
+        };
+        exchange.receive(peer, report, limiter_of, requested, now);
+    }
+
+    /// The limits in force, as in [`UsageReport::settings`].
+    pub fn limit_settings(&self) -> [u32; 4] {
+        let config = self.config.get();
+        [config.rate_per_second, config.burst, config.bytes_per_second, config.model_rate_per_second]
+    }
+
+    fn collect(&self, exchange: &mut Exchange, now: Instant) {
+        let (limits, keys) = (self.limits.load(), self.keys.load());
+        exchange.collect(limits.all().chain(keys.limiters()), now);
+    }
+
+    fn exchange(&self) -> MutexGuard<'_, Option<Exchange>> {
+        self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use lineside_wire::ApiKey;
+
+    use super::*;
+    use crate::{
+        admission::limit::{Allowances, ClientKey, Cost},
+        config::GatewayConfig,
+        gateway::shared::Shared,
+    };
+
+    fn key() -> ApiKey {
+        let (models, methods) = (vec!["*".to_owned()], vec!["infer".to_owned()]);
+        let (id, hash, name) = ([1; 8].into(), [2; 32].into(), "press".to_owned());
+        ApiKey { id, hash, name, models, methods, expires: None, rate: Some(1), burst: Some(7) }
+    }
+
+    fn gateway(now: Instant) -> Arc<Shared> {
+        let shared = Shared::new(GatewayConfig {
+            cluster_limits: true,
+            rate_per_second: 1,
+            burst: 5,
+            bytes_per_second: 1024,
+            model_rate_per_second: 1,
+            ..GatewayConfig::default()
+        });
+        shared.auth.set_keys(vec![key()]);
+        shared.limits.count_usage(now);
+        shared
+    }
+
+    #[test]
+    fn every_limit_and_every_kind_of_client_is_shared() {
+        let now = tokio::time::Instant::now().into_std();
+        let (here, there) = (gateway(now), gateway(now));
+        let peer = NodeId::from_bytes([9; 16]);
+        let exchange =
+            || here.limits.subtract_usage(peer, &there.limits.usage_report(now).unwrap(), now, now);
+        exchange();
+        // Each puts its client minutes into debt, so the speed of this test does not matter.
+        let charge_all = |shared: &Shared| {
+            let (limits, keys) = (shared.limits.limits.load(), shared.auth.keys.load());
+            let name = ClientKey::Name { name: shared.limits.names.hash(b"sk-secret"), address: 7 };
+            let (client, model) = (limits.get(Limit::Client).unwrap(), limits.get(Limit::Model).unwrap());
+            let bytes = Cost { calls: 0, bytes: 500 << 10, model: None };
+            let left = &mut Allowances::default();
+            [
+                client.charge(name, 500).is_ok(),
+                client.charge(ClientKey::Address(u128::MAX), 500).is_ok(),
+                client.charge(ClientKey::Peer(peer), 500).is_ok(),
+                client.charge(ClientKey::Key([3; 8]), 500).is_ok(),
+                keys.limit_of(&key()).unwrap().charge(ClientKey::Key([1; 8]), 500).is_ok(),
+                limits.charge(name, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
+                model.charge(ClientKey::Model(shared.limits.names.hash(b"add")), 500).is_ok(),
+                model.charge(ClientKey::OtherModels, 500).is_ok(),
+            ]
+        };
+        assert_eq!(charge_all(&there), [true; 8]);
+        exchange();
+        assert_eq!(charge_all(&here), [false; 8]);
+    }
+
+    #[test]
+    fn a_gateway_that_stopped_counting_keeps_nothing_and_reports_nothing() {
+        let now = tokio::time::Instant::now().into_std();
+        let shared = gateway(now);
+        shared.limits.stop_counting_usage();
+        shared.limits.limits.load().get(Limit::Client).unwrap().charge(ClientKey::Address(1), 1).unwrap();
+        assert_eq!(shared.limits.usage_report(now), None);
+        shared.limits.count_usage(now);
+        assert_eq!(shared.limits.usage_report(now).unwrap().counters, []);
+    }
+
+    #[test]
+    fn the_hash_of_a_name_is_that_of_the_protocol() {
+        // printf 'lineside rate limit v1\0add' | sha256sum
+        assert_eq!(
+            gateway(tokio::time::Instant::now().into_std()).limits.names.hash(b"add"),
+            0x4378_d566_b175_619c
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! Operations on inspection records.
+
+use super::{BINARY, Endpoint, JSON, Operation};
+use crate::admission::auth::Permission;
+
+/// What is asked of the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordAction {
+    Search,
+    Series,
+    Csv,
+    Get,
+    Image,
+    Correct,
+}
+
+const fn reads(
+    action: RecordAction,
+    label: &'static str,
+    id: &'static str,
+    paths: &'static [&'static str],
+) -> Operation {
+    Operation::get(Endpoint::Records(action), label, "Records", id, paths).needs(Permission::Records)
+}
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    reads(RecordAction::Search, "records", "searchRecords", &["/v1/records"])
+        .says("Search records", "Those of the whole cluster, the newest first.")
+        .with(&[
+            "From",
+            "To",
+            "OfModel",
+            "OfVersion",
+            "OfStation",
+            "OfPart",
+            "OfLabel",
+            "Verdicts",
+            "HasImage",
+            "Corrected",
+            "Limit",
+            "Cursor",
+        ])
+        .gives(&[(JSON, "Records")])
+        .refuses(&[503]),
+    reads(RecordAction::Series, "record_series", "countRecords", &["/v1/records/series"])
+        .says("Count verdicts over time", "By default those of the last 8 hours.")
+        .with(&["From", "To", "Step", "OfModel", "OfVersion", "OfStation"])
+        .gives(&[(JSON, "RecordSeries")])
+        .refuses(&[503]),
+    reads(RecordAction::Csv, "record_csv", "downloadRecords", &["/v1/records/csv"])
+        .says("Download records", "All that match, as CSV.")
+        .with(&[
+            "From",
+            "To",
+            "OfModel",
+            "OfVersion",
+            "OfStation",
+            "OfPart",
+            "OfLabel",
+            "Verdicts",
+            "HasImage",
+            "Corrected",
+            "Partial",
+        ])
+        .gives(&[("text/csv", "Text")])
+        .refuses(&[503]),
+    reads(RecordAction::Get, "record", "getRecord", &["/v1/records/{record}"])
+        .says("Get a record", "From whichever member keeps it.")
+        .gives(&[(JSON, "Record")])
+        .refuses(&[404, 503]),
+    reads(RecordAction::Image, "record_image", "getRecordImage", &["/v1/records/{record}/image"])
+        .says("Get a record's image", "As the model got it.")
+        .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
+        .refuses(&[404, 503]),
+    Operation::post(
+        Endpoint::Records(RecordAction::Correct),
+        "record_correction",
+        "Records",
+        "correctRecord",
+        &["/v1/records/{record}/correction"],
+    )
+    .says(
+        "Correct a verdict",
+        "The record keeps the model's verdict beside the correction. Also needs `records`.",
+    )
+    .needs(Permission::Correct)
+    .takes(&[(JSON, "Correction")])
+    .gives(&[(JSON, "Record")])
+    .refuses(&[404, 503]),
+];

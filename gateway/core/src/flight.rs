@@ -1,0 +1,46 @@
+//! The flight record of a request: which node responded, after how many attempts, and how long each step took.
+
+pub mod source;
+
+use std::sync::Arc;
+
+use lineside_wire::{NodeId, RunReport};
+use serde::Serialize;
+
+use source::Source;
+
+/// One inference, from the gateway's side.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Flight {
+    /// The node that answered, or of the last attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    pub attempts: u8,
+    pub queue_us: u64,
+    pub run_us: u64,
+    batch: u32,
+    /// Who answered, if the model has a route.
+    #[serde(flatten)]
+    pub source: Option<Arc<Source>>,
+    /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
+    #[serde(skip)]
+    pub verdict: Option<&'static str>,
+}
+
+impl From<&RunReport> for Flight {
+    fn from(report: &RunReport) -> Self {
+        let RunReport { node, attempts, queue_us, run_us, batch, .. } = *report;
+        Self { node: Some(node), attempts, queue_us, run_us, batch, source: None, verdict: None }
+    }
+}
+
+impl Flight {
+    /// One that brought no response.
+    pub const fn failed(node: Option<NodeId>, attempts: u8) -> Self {
+        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0, source: None, verdict: None }
+    }
+
+    pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {
+        Self { source, ..self }
+    }
+}

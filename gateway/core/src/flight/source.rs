@@ -1,0 +1,80 @@
+//! The source of a response for a routed model, and the reason.
+
+use http::{HeaderName, HeaderValue};
+use lineside_client::InferReply;
+use lineside_gateway_upstream::{UNSURE, config::Reason};
+use lineside_wire::{Parameter, Parameters};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+const SOURCE: HeaderName = HeaderName::from_static("x-lineside-source");
+const REASON: HeaderName = HeaderName::from_static("x-lineside-reason");
+const JOB: HeaderName = HeaderName::from_static("x-lineside-job");
+
+const SOURCE_PARAMETER: &str = "lineside_source";
+const REASON_PARAMETER: &str = "lineside_reason";
+const JOB_PARAMETER: &str = "lineside_job";
+
+const EDGE: &str = "edge";
+
+/// The origin of a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Source {
+    /// `edge`, or a target's name.
+    #[serde(rename = "source")]
+    pub name: String,
+    /// Why a target was wanted, also if none answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// Whether the prediction in the response is unsure.
+    #[serde(rename = "unsure", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unsure: bool,
+    /// The job that asks a target for a better prediction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+}
+
+impl Source {
+    pub(crate) fn edge() -> Self {
+        Self { name: EDGE.to_owned(), reason: None, is_unsure: false, job: None }
+    }
+
+    pub(crate) fn of(target: &str, reason: Reason) -> Self {
+        Self { name: target.to_owned(), reason: Some(reason), is_unsure: false, job: None }
+    }
+
+    /// As [`Self::of`], and unsure if the target's own gateway has marked its reply so.
+    pub(crate) fn of_reply(target: &str, reason: Reason, reply: &InferReply) -> Self {
+        Self { is_unsure: reply.result.parameters.contains_key(UNSURE), ..Self::of(target, reason) }
+    }
+
+    /// Passes each of its response headers to `add`.
+    pub fn headers(&self, mut add: impl FnMut(HeaderName, HeaderValue)) {
+        if self.name == EDGE {
+            add(SOURCE, HeaderValue::from_static(EDGE));
+        } else if let Ok(name) = HeaderValue::try_from(&self.name) {
+            add(SOURCE, name);
+        }
+        if let Some(reason) = self.reason {
+            add(REASON, HeaderValue::from_static(reason.name()));
+        }
+        if let Some(job) = self.job.as_ref().and_then(|job| HeaderValue::try_from(job).ok()) {
+            add(JOB, job);
+        }
+    }
+
+    /// Writes it into the parameters of a response, over what another cluster has written there.
+    pub fn write(&self, parameters: &mut Parameters) {
+        parameters.insert(SOURCE_PARAMETER.to_owned(), Parameter::Text(self.name.clone()));
+        parameters.extend(self.job.clone().map(|job| (JOB_PARAMETER.to_owned(), Parameter::Text(job))));
+        if self.is_unsure {
+            parameters.insert(UNSURE.to_owned(), Parameter::Bool(true));
+        }
+        match self.reason {
+            Some(reason) => {
+                parameters.insert(REASON_PARAMETER.to_owned(), Parameter::Text(reason.name().to_owned()))
+            }
+            None => parameters.remove(REASON_PARAMETER),
+        };
+    }
+}

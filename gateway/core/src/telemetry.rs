@@ -1,0 +1,6 @@
+//! Metrics, traces, recent requests and observers of predictions.
+
+pub mod metrics;
+pub mod observe;
+pub mod recent;
+pub mod trace;

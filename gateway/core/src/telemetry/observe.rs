@@ -1,0 +1,73 @@
+//! The one place where every finished prediction is seen, whichever route it took.
+//!
+//! Raw tensors are no prediction: they have no verdict. A pipeline for images gives one also when it is called with tensors.
+
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use lineside_wire::{
+    Fault, ModelName, ModelVersion, Parameter, Parameters, Verdict, image_check::Cause,
+    summary::PredictionView,
+};
+
+use crate::{errors::invalid, transport::headers::part_number};
+
+/// The parameter of a request that holds its part number. The gateway takes it out.
+pub const PART_PARAMETER: &str = "lineside_part";
+
+/// What became of one part: an image, or a row or text with a verdict of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Prediction<'a> {
+    pub model: &'a ModelName,
+    /// `None` if no version answered.
+    pub version: Option<ModelVersion>,
+    pub verdict: Verdict,
+    /// The anomaly score, or that of the best label or box.
+    pub score: Option<f64>,
+    /// The limit of the model's image check that the image is near or beyond.
+    pub near_limit: Option<Cause>,
+    /// The caller's part number.
+    pub part: Option<&'a str>,
+    /// The id of an HTTP request.
+    pub request_id: Option<&'a str>,
+    /// From the request's arrival.
+    pub duration: Duration,
+    pub error: Option<&'a Fault>,
+    /// What was read of this part, and the node's JSON for it.
+    pub document: Option<(&'a PredictionView<'a>, &'a [u8])>,
+    /// The image as it came.
+    pub image: Option<&'a Bytes>,
+}
+
+/// Learns of every finished prediction of a model that exists, except for stations, which report their own results.
+pub trait PredictionObserver: Send + Sync {
+    /// Called before the response is sent, so it must not block.
+    fn observe(&self, prediction: &Prediction<'_>);
+}
+
+/// The observers of one gateway.
+#[derive(Default)]
+pub struct Observers(ArcSwap<Vec<Arc<dyn PredictionObserver>>>);
+
+impl Observers {
+    /// Adds one for the life of the gateway.
+    #[expect(clippy::needless_pass_by_value, reason = "callers convert their own type as they pass it")]
+    pub fn add(&self, observer: Arc<dyn PredictionObserver>) {
+        self.0.rcu(|known| known.iter().chain([&observer]).cloned().collect::<Vec<_>>());
+    }
+
+    pub(crate) fn observe(&self, prediction: &Prediction<'_>) {
+        self.0.load().iter().for_each(|observer| observer.observe(prediction));
+    }
+}
+
+/// Takes the part number out of a request's parameters.
+pub(crate) fn take_part(parameters: &mut Parameters) -> Result<Option<String>, Fault> {
+    match parameters.remove(PART_PARAMETER) {
+        None => Ok(None),
+        Some(Parameter::Text(text)) => part_number(&text).map(Some),
+        Some(Parameter::Integer(number)) => Ok(Some(number.to_string())),
+        Some(_) => Err(invalid(format!("the parameter {PART_PARAMETER} must be a string or a whole number"))),
+    }
+}

@@ -1,0 +1,401 @@
+//! Traces: one span for each hop of a request, for a collector of OpenTelemetry.
+//!
+//! ```text
+//! traceparent ─► request            from its arrival to its response
+//!                └─ call            to a node, all tries together; the node is sent its id
+//!                   ├─ queue        at that node
+//!                   └─ run
+//! ```
+//!
+//! A node tells with its response how long the call waited and ran there, so it needs no collector of its own, and its clock
+//! does not matter: its time is put into the middle of the call's. Spans go into a queue that drops what it has no room
+//! for: a slow collector delays no request.
+
+pub mod otlp;
+
+use std::{
+    fmt::{Display, Formatter},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime},
+};
+
+use lineside_certs::Clock;
+use lineside_client::CallError;
+use lineside_gateway_upstream::UpstreamError;
+use lineside_wire::{CallContext, Fault, NodeId, RunReport};
+use prometheus_client::metrics::counter::Counter;
+use tokio::{sync::mpsc, time::Instant};
+
+use super::recent::Record;
+use crate::{config::LiveConfig, errors};
+
+/// Spans that wait for the collector: a second of a busy gateway, and about a megabyte.
+const QUEUE_MAX: usize = 4_096;
+
+/// Traces that the gateway begins in a second for requests that name none. Those of callers are theirs to choose.
+const OWN_PER_SECOND: u32 = 50;
+
+type TraceId = [u8; 16];
+type SpanId = [u8; 8];
+
+/// Which span of which trace, as W3C Trace Context tells it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SpanContext {
+    trace: TraceId,
+    span: SpanId,
+    is_sampled: bool,
+}
+
+impl SpanContext {
+    /// Reads a `traceparent` whose form was checked; ids of zeros alone are none.
+    fn read(text: &str) -> Option<Self> {
+        let mut parts = text.split('-').skip(1);
+        let trace = u128::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != 0)?;
+        let span = u64::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != 0)?;
+        let flags = u8::from_str_radix(parts.next()?, 16).ok()?;
+        Some(Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), is_sampled: flags & 1 == 1 })
+    }
+
+    /// That of a span below this one.
+    fn child(self) -> Self {
+        Self { span: rand::random(), ..self }
+    }
+}
+
+impl Display for SpanContext {
+    fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
+        let trace = u128::from_be_bytes(self.trace);
+        let span = u64::from_be_bytes(self.span);
+        write!(f, "00-{trace:032x}-{span:016x}-{:02x}", u8::from(self.is_sampled))
+    }
+}
+
+/// One hop that is over.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Span {
+    context: SpanContext,
+    /// No id for the first span of a trace.
+    parent: Option<SpanId>,
+    kind: Kind,
+    /// The node that it was at; `None` for the gateway.
+    at: Option<NodeId>,
+    start: SystemTime,
+    took: Duration,
+    /// The name of what went wrong, and its words. None of a wrong request: they quote it, and the collector gets no
+    /// contents.
+    error: Option<(String, String)>,
+    attributes: Vec<(&'static str, Attribute)>,
+}
+
+/// Which hop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Request,
+    Call,
+    Queue,
+    Run,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Attribute {
+    Text(String),
+    Number(i64),
+}
+
+/// A request on its way through the gateway.
+#[derive(Debug)]
+pub struct RequestSpan {
+    context: SpanContext,
+    parent: Option<SpanId>,
+}
+
+/// A call on its way to a node and back.
+pub(crate) struct CallSpan {
+    context: SpanContext,
+    parent: SpanId,
+    start: SystemTime,
+    begun: Instant,
+    model: String,
+}
+
+/// What is traced, and the spans that wait for the collector.
+pub struct Tracer {
+    config: LiveConfig,
+    clock: Clock,
+    /// Spans that did not reach the collector.
+    dropped: Counter,
+    spans: mpsc::Sender<Span>,
+    waiting: Mutex<Option<mpsc::Receiver<Span>>>,
+    /// Traces that the gateway may still begin by itself before the next refill.
+    own: AtomicU32,
+}
+
+impl Tracer {
+    pub(crate) fn new(config: LiveConfig, clock: Clock, dropped: Counter) -> Self {
+        let (spans, waiting) = mpsc::channel(QUEUE_MAX);
+        Self {
+            config,
+            clock,
+            dropped,
+            spans,
+            waiting: Mutex::new(Some(waiting)),
+            own: AtomicU32::new(OWN_PER_SECOND),
+        }
+    }
+
+    /// Lets further traces begin, after so many seconds.
+    pub fn refill(&self, seconds: u32) {
+        self.own.store(OWN_PER_SECOND.saturating_mul(seconds), Relaxed);
+    }
+
+    /// The spans, for the one who sends them.
+    fn take(&self) -> Option<mpsc::Receiver<Span>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn begins_own(&self) -> bool {
+        self.own.load(Relaxed) > 0
+            && self.own.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+
+    /// Takes a request into its caller's trace, or into a new one. `traceparent` then names the request itself.
+    fn enter(&self, traceparent: &mut Option<String>) -> Option<RequestSpan> {
+        let caller = traceparent.as_deref().and_then(SpanContext::read);
+        let context = match caller {
+            Some(caller) if caller.is_sampled => caller.child(),
+            // Its caller traces only some requests, and this is none of them.
+            Some(_) => return None,
+            None if self.begins_own() => {
+                SpanContext { trace: rand::random(), span: rand::random(), is_sampled: true }
+            }
+            None => return None,
+        };
+        *traceparent = Some(context.to_string());
+        Some(RequestSpan { context, parent: caller.map(|caller| caller.span) })
+    }
+
+    /// Begins the span of a request, where traces are wanted. What it asks of nodes belongs to it by `traceparent`.
+    pub fn trace_request(&self, traceparent: &mut Option<String>) -> Option<RequestSpan> {
+        self.config.get().traces.is_some().then(|| self.enter(traceparent))?
+    }
+
+    /// Begins the span of a call to a node, where its request is traced.
+    pub(crate) fn trace_call(&self, model: &str, context: &mut CallContext) -> Option<CallSpan> {
+        self.config.get().traces.as_ref()?;
+        let parent = context
+            .traceparent
+            .as_deref()
+            .and_then(SpanContext::read)
+            .filter(|context| context.is_sampled)?;
+        let own = parent.child();
+        context.traceparent = Some(own.to_string());
+        let start = self.clock.now();
+        Some(CallSpan {
+            context: own,
+            parent: parent.span,
+            start,
+            begun: Instant::now(),
+            model: model.to_owned(),
+        })
+    }
+
+    /// Ends the span of a request.
+    pub(crate) fn traced_request(&self, span: &RequestSpan, record: &Record) {
+        let took = Duration::from_micros(record.total_us);
+        let mut attributes = vec![
+            ("lineside.request_id", Attribute::Text(record.id.clone())),
+            ("lineside.route", Attribute::Text(record.route.to_owned())),
+            ("http.response.status_code", Attribute::Number(record.status.into())),
+        ];
+        attributes.extend(record.model.clone().map(|model| (MODEL, Attribute::Text(model))));
+        if let Some(source) = &record.source {
+            attributes.push(("lineside.source", Attribute::Text(source.name.clone())));
+            attributes.extend(
+                source.reason.map(|reason| ("lineside.reason", Attribute::Text(reason.name().to_owned()))),
+            );
+        }
+        let failed = || {
+            let message = record.message.clone().filter(|_| record.status >= 500);
+            (record.code.unwrap_or("ERROR").to_owned(), message.unwrap_or_default())
+        };
+        self.send(Span {
+            context: span.context,
+            parent: span.parent,
+            kind: Kind::Request,
+            at: None,
+            start: self.clock.now() - took,
+            took,
+            error: (record.status >= 400).then(failed),
+            attributes,
+        });
+    }
+
+    /// Ends the span of a call that a node answered, and tells what it did there.
+    pub(crate) fn traced_response(&self, span: CallSpan, report: &RunReport) {
+        let node = report.node;
+        let queued = Duration::from_micros(report.queue_us);
+        let ran = Duration::from_micros(report.run_us);
+        let call = span.ended(Some(node), report.attempts, None);
+        // What is left went to the network, there and back.
+        let way = call.took.saturating_sub(queued + ran) / 2;
+        let at_node = |kind, start, took| Span {
+            context: call.context.child(),
+            parent: Some(call.context.span),
+            kind,
+            at: Some(node),
+            start,
+            took,
+            error: None,
+            attributes: call.attributes.iter().filter(|(name, _)| *name == MODEL).cloned().collect(),
+        };
+        let queue = at_node(Kind::Queue, call.start + way, queued);
+        let mut run = at_node(Kind::Run, call.start + way + queued, ran);
+        run.attributes.push(("lineside.batch", Attribute::Number(report.batch.into())));
+        [call, queue, run].into_iter().for_each(|span| self.send(span));
+    }
+
+    /// Ends the span of a call whose text has begun.
+    pub(crate) fn traced_text(&self, span: CallSpan, node: NodeId, attempts: u8) {
+        self.send(span.ended(Some(node), attempts, None));
+    }
+
+    /// Ends the span of a call that no node answered.
+    pub(crate) fn traced_failure(&self, span: CallSpan, error: &CallError, fault: &Fault) {
+        let message = Some(fault.message.clone()).filter(|_| errors::status(fault.code).is_server_error());
+        let failure = (fault.code.name().to_owned(), message.unwrap_or_default());
+        self.send(span.ended(error.node(), error.attempts(), Some(failure)));
+    }
+
+    /// Ends the span of a call to an upstream. Its error may quote the request, so only the code is sent.
+    pub(crate) fn traced_upstream(&self, span: CallSpan, upstream: &str, error: Option<&UpstreamError>) {
+        let mut span =
+            span.ended(None, 1, error.map(|error| (error.fault.code.name().to_owned(), String::new())));
+        span.attributes.push(("lineside.upstream", Attribute::Text(upstream.to_owned())));
+        self.send(span);
+    }
+
+    fn send(&self, span: Span) {
+        if self.spans.try_send(span).is_err() {
+            self.dropped.inc();
+        }
+    }
+}
+
+/// The attribute with the model's name.
+const MODEL: &str = "lineside.model";
+
+impl CallSpan {
+    fn ended(self, node: Option<NodeId>, attempts: u8, error: Option<(String, String)>) -> Span {
+        let mut attributes = vec![
+            (MODEL, Attribute::Text(self.model)),
+            ("lineside.attempts", Attribute::Number(attempts.into())),
+        ];
+        attributes.extend(node.map(|node| ("lineside.node", Attribute::Text(node.to_string()))));
+        Span {
+            context: self.context,
+            parent: Some(self.parent),
+            kind: Kind::Call,
+            at: None,
+            start: self.start,
+            took: self.begun.elapsed(),
+            error,
+            attributes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::LoadReport;
+
+    use super::*;
+    use crate::config::GatewayConfig;
+
+    const CALLER: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    fn tracer(traces: bool) -> Tracer {
+        let traces = traces.then(|| "http://127.0.0.1:4318".to_owned());
+        let config = LiveConfig::new(GatewayConfig { traces, ..GatewayConfig::default() });
+        Tracer::new(config, Clock::system(), Counter::default())
+    }
+
+    fn spans(tracer: &Tracer) -> Vec<Span> {
+        let mut waiting = tracer.take().expect("nobody else sends them");
+        std::iter::from_fn(|| waiting.try_recv().ok()).collect()
+    }
+
+    fn record(status: u16) -> Record {
+        Record { status, total_us: 5_000, ..Record::default() }
+    }
+
+    #[test]
+    fn a_place_is_written_as_it_was_read() {
+        assert_eq!(SpanContext::read(CALLER).expect("a context").to_string(), CALLER);
+        for none in [CALLER.replace("00f067aa0ba902b7", "0000000000000000"), format!("00-{:032}-01-01", 0)] {
+            assert_eq!(SpanContext::read(&none), None);
+        }
+    }
+
+    #[test]
+    fn each_hop_belongs_to_the_one_before() {
+        let tracer = tracer(true);
+        let mut traceparent = Some(CALLER.to_owned());
+        let request = tracer.trace_request(&mut traceparent).expect("it is traced");
+        let mut context = CallContext { traceparent, ..CallContext::default() };
+        let call = tracer.trace_call("weld", &mut context).expect("it is traced");
+        let sent = SpanContext::read(context.traceparent.as_deref().expect("a trace")).expect("a context");
+        let node = NodeId::from_bytes([7; 16]);
+        let load = LoadReport::default();
+        tracer.traced_response(
+            call,
+            &RunReport { node, load, queue_us: 40, run_us: 60, attempts: 2, batch: 3 },
+        );
+        tracer.traced_request(&request, &record(200));
+        let [call, queue, run, request] = <[Span; 4]>::try_from(spans(&tracer)).expect("four hops");
+        assert_eq!(request.parent, SpanContext::read(CALLER).map(|caller| caller.span));
+        assert_eq!((call.parent, call.context), (Some(request.context.span), sent));
+        assert_eq!([queue.parent, run.parent], [Some(call.context.span); 2]);
+        assert_eq!((queue.at, run.at, run.start), (Some(node), Some(node), queue.start + queue.took));
+        assert!([call, queue, run, request].iter().all(|span| span.context.trace == sent.trace));
+    }
+
+    #[test]
+    fn only_what_somebody_wants_is_traced() {
+        let off = tracer(false);
+        let mut traceparent = Some(CALLER.to_owned());
+        assert!(off.trace_request(&mut traceparent).is_none());
+        assert_eq!(traceparent.as_deref(), Some(CALLER), "it goes on to the node as it came");
+        let on = tracer(true);
+        let mut unsampled = Some(CALLER.replace("-01", "-00"));
+        assert!(on.trace_request(&mut unsampled).is_none());
+        let begun = (0..1_000).filter(|_| on.trace_request(&mut None).is_some()).count();
+        assert_eq!(begun, OWN_PER_SECOND as usize);
+        assert!(on.trace_request(&mut traceparent).is_some(), "a caller's trace is its own affair");
+    }
+
+    #[test]
+    fn what_a_wrong_request_says_is_not_told_to_the_collector() {
+        let tracer = tracer(true);
+        let request = tracer.trace_request(&mut None).expect("it is traced");
+        for status in [400, 503] {
+            let message = Some("a reason".to_owned());
+            tracer.traced_request(&request, &Record { message, code: Some("CODE"), ..record(status) });
+        }
+        let told: Vec<_> = spans(&tracer).into_iter().filter_map(|span| span.error).collect();
+        assert_eq!(told, ["", "a reason"].map(|text| ("CODE".to_owned(), text.to_owned())));
+    }
+
+    #[test]
+    fn a_collector_that_takes_nothing_costs_spans_and_no_request() {
+        let tracer = tracer(true);
+        let request = tracer.trace_request(&mut None).expect("it is traced");
+        (0..2 * QUEUE_MAX).for_each(|_| tracer.traced_request(&request, &record(503)));
+        assert_eq!(tracer.dropped.get(), QUEUE_MAX as u64);
+        let spans = spans(&tracer);
+        assert_eq!(spans.len(), QUEUE_MAX);
+        assert!(spans[0].error.is_some());
+    }
+}

@@ -1,0 +1,12 @@
+//! HTTP below the protocols: TLS, headers, bodies and responses.
+
+pub mod body;
+pub mod compression;
+pub mod explain;
+pub mod headers;
+pub mod proxies;
+pub mod query;
+pub mod response;
+pub mod self_wake;
+pub mod shared_memory;
+pub mod tls;

@@ -1,0 +1,337 @@
+//! Triton's system shared memory: a client on this machine leaves tensors in a region of memory that it names, and finds
+//! outputs there. Only names travel.
+//!
+//! Regions are files below `/dev/shm`. They are read and written like files and never mapped: one that its owner cuts short
+//! is an error for that request, and not the end of this process.
+
+use std::{
+    collections::BTreeMap,
+    fs::{File, OpenOptions},
+    io,
+    net::IpAddr,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use lineside_wire::{AlignedBuffer, Executed, Fault, FaultCode, Limits};
+use rustix::fs::OFlags;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::proxies::is_from_here;
+use crate::{
+    config::GatewayConfig,
+    errors::{excerpt, invalid},
+};
+
+/// Where the system keeps what `shm_open` makes.
+const DIRECTORY: &str = "/dev/shm";
+
+/// Most regions at one time: each holds a file open.
+const REGIONS_MAX: usize = 256;
+
+/// Longest name of a region, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// Bytes that are copied at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+const OFF: &str = "shared memory is not supported by this gateway: send the tensor with the request, or set \
+                   gateway.shared_memory = true";
+const ELSEWHERE: &str =
+    "shared memory is not supported for clients on other machines: send the tensor with the request";
+
+/// The regions that clients have registered.
+#[derive(Debug, Default)]
+pub struct Regions(Mutex<BTreeMap<String, Arc<Region>>>);
+
+#[derive(Debug)]
+struct Region {
+    key: String,
+    offset: u64,
+    byte_size: u64,
+    file: File,
+}
+
+/// What a client registers.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[schemars(rename = "SharedMemory", extend("examples" = [{"key": "/lineside-example", "byte_size": 8}]))]
+pub struct Registration {
+    /// The name that it was given to `shm_open`.
+    pub key: String,
+    /// Where the region begins in it, in bytes.
+    #[serde(default)]
+    pub offset: u64,
+    /// How long the region is, in bytes.
+    pub byte_size: u64,
+}
+
+/// A region that is registered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "SharedMemoryRegion")]
+pub struct RegionStatus {
+    /// Its name in requests.
+    pub name: String,
+    /// The name that was given to `shm_open`.
+    pub key: String,
+    /// Where it begins there, in bytes.
+    pub offset: u64,
+    /// How long it is, in bytes.
+    pub byte_size: u64,
+}
+
+/// The regions, for who may use them; else why not.
+pub type Access = Result<Arc<Regions>, &'static str>;
+
+/// Where a tensor lies in a region, as a request says it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub region: String,
+    pub offset: u64,
+    pub byte_size: u64,
+}
+
+/// Where an output goes.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    region: Arc<Region>,
+    pub place: Place,
+}
+
+/// The regions, or the fault that says why there are none.
+pub fn served(access: &Access) -> Result<&Arc<Regions>, Fault> {
+    access.as_ref().map_err(|why| Fault::new(FaultCode::MethodNotFound, *why))
+}
+
+impl Regions {
+    /// The shared memory that a request from this address may use: only programs on this machine can mean the same memory.
+    pub(crate) fn access(
+        self: &Arc<Self>,
+        config: &GatewayConfig,
+        from: IpAddr,
+        headers: &HeaderMap,
+    ) -> Access {
+        if !config.shared_memory {
+            Err(OFF)
+        } else if is_from_here(config.http.ip(), from, headers) {
+            Ok(Arc::clone(self))
+        } else {
+            Err(ELSEWHERE)
+        }
+    }
+
+    /// Makes a region of memory that a client has.
+    ///
+    /// # Errors
+    /// The name is taken, or there is no such memory.
+    pub fn register(&self, name: &str, registration: &Registration) -> Result<(), Fault> {
+        self.register_in(Path::new(DIRECTORY), name, registration)
+    }
+
+    fn register_in(&self, directory: &Path, name: &str, registration: &Registration) -> Result<(), Fault> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+            return Err(invalid(format!("the name of a region has 1 to {NAME_BYTES_MAX} bytes")));
+        }
+        let Registration { key, offset, byte_size } = registration.clone();
+        let about = |problem: String| invalid(format!("the shared memory {:?}: {problem}", excerpt(&key)));
+        let file = open(directory, &key).map_err(|error| about(error.to_string()))?;
+        let length = file.metadata().map_err(|error| about(error.to_string()))?.len();
+        if offset.checked_add(byte_size).is_none_or(|end| length < end) {
+            return Err(about(format!(
+                "it has {length} bytes, and {byte_size} from {offset} on are asked for"
+            )));
+        }
+        let mut regions = self.lock();
+        if regions.contains_key(name) {
+            return Err(invalid(format!(
+                "the region {:?} is registered already: unregister it first",
+                excerpt(name)
+            )));
+        }
+        if regions.len() >= REGIONS_MAX {
+            let text = format!("the limit of {REGIONS_MAX} regions is reached: unregister one");
+            return Err(Fault::new(FaultCode::LimitExceeded, text));
+        }
+        regions.insert(name.to_owned(), Arc::new(Region { key, offset, byte_size, file }));
+        Ok(())
+    }
+
+    /// Forgets a region, or all. What is not there is forgotten already.
+    pub fn unregister(&self, name: Option<&str>) {
+        match name {
+            Some(name) => drop(self.lock().remove(name)),
+            None => self.lock().clear(),
+        }
+    }
+
+    /// One region, or all.
+    ///
+    /// # Errors
+    /// There is none of this name.
+    pub fn status(&self, name: Option<&str>) -> Result<Vec<RegionStatus>, Fault> {
+        let regions = self.lock();
+        let told = |(name, region): (&String, &Arc<Region>)| {
+            let Region { key, offset, byte_size, .. } = &**region;
+            RegionStatus { name: name.clone(), key: key.clone(), offset: *offset, byte_size: *byte_size }
+        };
+        match name {
+            None => Ok(regions.iter().map(told).collect()),
+            Some(name) => Ok(vec![told(regions.get_key_value(name).ok_or_else(|| unknown(name))?)]),
+        }
+    }
+
+    /// A tensor that lies in a region.
+    ///
+    /// # Errors
+    /// There is no such region, it is shorter, or its memory is gone.
+    pub fn read(&self, place: &Place) -> Result<Bytes, Fault> {
+        let region = self.region(place)?;
+        let max = u64::from(Limits::default().payload_bytes_max);
+        let length = usize::try_from(place.byte_size).ok().filter(|_| place.byte_size <= max);
+        let length = length.ok_or_else(|| {
+            Fault::new(FaultCode::LimitExceeded, format!("a tensor of more than {max} bytes is not accepted"))
+        })?;
+        let mut tensor = AlignedBuffer::with_length(length);
+        let mut piece = vec![0; PIECE_BYTES.min(length)];
+        let mut at = region.offset + place.offset;
+        while tensor.missing() > 0 {
+            let piece = &mut piece[..PIECE_BYTES.min(tensor.missing())];
+            region.file.read_exact_at(piece, at).map_err(|error| gone(place, &error))?;
+            at += tensor.fill(piece) as u64;
+        }
+        Ok(tensor.freeze())
+    }
+
+    /// Where an output is to go.
+    ///
+    /// # Errors
+    /// There is no such region, or it is shorter.
+    pub fn destination(&self, place: Place) -> Result<Destination, Fault> {
+        Ok(Destination { region: self.region(&place)?, place })
+    }
+
+    fn region(&self, place: &Place) -> Result<Arc<Region>, Fault> {
+        let region = self.lock().get(&place.region).cloned().ok_or_else(|| unknown(&place.region))?;
+        if place.offset.checked_add(place.byte_size).is_none_or(|end| region.byte_size < end) {
+            let (offset, size, length) = (place.offset, place.byte_size, region.byte_size);
+            let name = excerpt(&place.region);
+            return Err(invalid(format!(
+                "the region {name:?} has {length} bytes, and {size} from {offset} on are asked for"
+            )));
+        }
+        Ok(region)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Region>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Destination {
+    /// Puts an output there.
+    ///
+    /// # Errors
+    /// It is longer than its place, or the memory is gone. The model has run.
+    pub fn write(&self, output: &str, bytes: &[u8]) -> Result<(), Fault> {
+        let Self { region, place } = self;
+        let written = if place.byte_size < bytes.len() as u64 {
+            let (needed, size) = (bytes.len(), place.byte_size);
+            Err(invalid(format!(
+                "the output {:?} takes {needed} bytes, and {size} are given for it in shared memory",
+                excerpt(output)
+            )))
+        } else {
+            let at = region.offset + place.offset;
+            region.file.write_all_at(bytes, at).map_err(|error| gone(place, &error))
+        };
+        written.map_err(|fault| Fault { executed: Executed::Yes, ..fault })
+    }
+}
+
+/// Opens what `shm_open` would open with this name: a file of that directory, and nothing that a link leads to.
+fn open(directory: &Path, key: &str) -> io::Result<File> {
+    let name = key.strip_prefix('/').unwrap_or(key);
+    if name.is_empty() || name.contains(['/', '\0']) || [".", ".."].contains(&name) {
+        return Err(io::Error::other("a key is a name without slashes, such as \"/input_data\""));
+    }
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(directory.join(name))?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("it is not a shared memory object"))
+    }
+}
+
+fn unknown(name: &str) -> Fault {
+    let name = excerpt(name);
+    invalid(format!(
+        "there is no region {name:?}: register it at /v2/systemsharedmemory/region/NAME/register"
+    ))
+}
+
+fn gone(place: &Place, error: &io::Error) -> Fault {
+    invalid(format!("the memory of the region {:?} is not there any more: {error}", excerpt(&place.region)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn place(region: &str, offset: u64, byte_size: u64) -> Place {
+        Place { region: region.to_owned(), offset, byte_size }
+    }
+
+    fn registration(key: &str, offset: u64, byte_size: u64) -> Registration {
+        Registration { key: key.to_owned(), offset, byte_size }
+    }
+
+    #[test]
+    fn tensors_come_from_and_go_to_where_the_client_says() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let memory = directory.path().join("part");
+        fs::write(&memory, (0..200_u8).collect::<Vec<_>>()).expect("written");
+        let regions = Regions::default();
+        regions.register_in(directory.path(), "r", &registration("/part", 100, 100)).expect("registered");
+        assert_eq!(regions.read(&place("r", 5, 3)).expect("read")[..], [105, 106, 107]);
+        let there = regions.destination(place("r", 99, 1)).expect("a place");
+        there.write("y", &[7]).expect("written");
+        assert_eq!(fs::read(&memory).expect("read")[198..], [198, 7]);
+        let fault = there.write("y", &[7, 7]).expect_err("too long");
+        assert_eq!(fault.executed, Executed::Yes);
+        assert_eq!(regions.status(None).expect("all").len(), 1);
+        // Its owner cuts it short.
+        fs::write(&memory, [0; 10]).expect("written");
+        assert!(regions.read(&place("r", 0, 1)).expect_err("gone").message.contains("not there any more"));
+        regions.unregister(Some("r"));
+        assert!(regions.status(Some("r")).is_err());
+    }
+
+    #[test]
+    fn what_is_no_memory_or_lies_beyond_its_end_is_refused() {
+        let directory = tempfile::tempdir().expect("a directory");
+        fs::write(directory.path().join("part"), [0; 8]).expect("written");
+        std::os::unix::fs::symlink("/etc/hostname", directory.path().join("link")).expect("linked");
+        fs::create_dir(directory.path().join("folder")).expect("made");
+        let regions = Regions::default();
+        let refused = |key: &str, offset, size| {
+            regions.register_in(directory.path(), "r", &registration(key, offset, size)).expect_err(key)
+        };
+        for key in ["", "/", "..", "/../etc/hostname", "nobody", "link", "folder"] {
+            refused(key, 0, 1);
+        }
+        refused("part", 0, 9);
+        refused("part", u64::MAX, 9);
+        regions.register_in(directory.path(), "r", &registration("part", 0, 8)).expect("registered");
+        refused("part", 0, 8);
+        for (offset, size) in [(0, 9), (8, 1), (u64::MAX, 1)] {
+            assert!(regions.read(&place("r", offset, size)).is_err());
+            assert!(regions.destination(place("r", offset, size)).is_err());
+        }
+    }
+}

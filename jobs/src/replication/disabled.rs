@@ -1,0 +1,58 @@
+//! Stands in for `nats` in a build without the feature `replication`. Such a build rejects the settings that would lead here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lineside_wire::ClusterId;
+
+use super::{ReplicaStore, ReplicationError, ReplicationStatus, NO_REPLICATION, NatsConfig, Record, Reply};
+
+pub(super) struct Nats;
+
+impl Nats {
+    pub(super) fn new(_: ClusterId, _: NatsConfig) -> Self {
+        Self
+    }
+
+    pub(super) fn change(&self, _: NatsConfig) {}
+
+    pub(super) const fn let_go(&self) {}
+
+    pub(super) async fn run(&self) {
+        std::future::pending::<()>().await;
+    }
+}
+
+fn off<'a, T>() -> Reply<'a, T> {
+    Box::pin(async { Err(ReplicationError::Off(NO_REPLICATION.to_owned())) })
+}
+
+impl ReplicaStore for Nats {
+    fn read(&self, _: String) -> Reply<'_, Option<Record>> {
+        off()
+    }
+
+    fn write(&self, _: String, _: Bytes, _: Option<u64>, _: Option<Duration>) -> Reply<'_, u64> {
+        off()
+    }
+
+    fn remove(&self, _: String) -> Reply<'_, ()> {
+        off()
+    }
+
+    fn keys(&self, _: String) -> Reply<'_, Vec<String>> {
+        off()
+    }
+
+    fn hope(&self) -> Result<(), ReplicationError> {
+        Err(ReplicationError::Off(NO_REPLICATION.to_owned()))
+    }
+
+    fn made_at(&self) -> Option<i128> {
+        None
+    }
+
+    fn status(&self) -> ReplicationStatus {
+        ReplicationStatus { problem: Some(NO_REPLICATION.to_owned()), ..ReplicationStatus::default() }
+    }
+}

@@ -1,0 +1,104 @@
+//! Opens the authority on this machine, where its key is here and can be used.
+
+use std::{io::ErrorKind, path::Path};
+
+use lineside_certs::{AUTHORITY_DIRECTORY, Authority, AuthorityError, Identity, disk, read_passphrase};
+use lineside_member_config::Config;
+
+use crate::error::{FailureKind, MemberError, OrFail as _};
+
+/// What lies in the place of an authority.
+#[derive(Default)]
+pub struct LocalCa {
+    /// The authority, if its key is there and can be used.
+    pub authority: Option<Authority>,
+    /// Why it cannot be read, for whoever can mend it.
+    pub problem: Option<String>,
+}
+
+/// Looks for the authority below the data directory. What keeps it from being used is told here, and does not keep the
+/// member from working.
+///
+/// # Errors
+/// Others can read the key: nothing is started with that.
+pub fn open(config: &Config, identity: &Identity) -> Result<LocalCa, MemberError> {
+    let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
+    if !disk::is_there(&directory).unwrap_or(true) {
+        return Ok(LocalCa::default());
+    }
+    let loaded = match load(config, &directory) {
+        Ok(loaded) => loaded,
+        Err(AuthorityError::Missing(_)) => return Ok(LocalCa::default()),
+        Err(error @ AuthorityError::Unsafe(_)) => {
+            return Err(error).or_fail(FailureKind::Config, "the CA key is not safe to use", "");
+        }
+        Err(error) => {
+            tracing::error!(%error, "the CA on this machine cannot be used: no certificate is issued here");
+            let problem = format!("{}; then start this member again", unreadable(&error));
+            return Ok(LocalCa { authority: None, problem: Some(problem) });
+        }
+    };
+    let Some(authority) = loaded else { return Ok(LocalCa::default()) };
+    if authority.cluster() != identity.cluster() {
+        tracing::error!(
+            authority = %authority.cluster(), own = %identity.cluster(),
+            "the CA on this machine is another cluster's: no certificate is issued here"
+        );
+        return Ok(LocalCa::default());
+    }
+    if !authority.is_current() {
+        log_superseded();
+        return Ok(LocalCa::default());
+    }
+    Ok(LocalCa { authority: Some(authority.with_lifetimes(config.lifetimes())), problem: None })
+}
+
+/// What it means that the authority cannot be read, and what to do.
+pub(crate) fn unreadable(error: &AuthorityError) -> String {
+    let remedy = match error {
+        AuthorityError::File { path, source } if source.kind() == ErrorKind::PermissionDenied => {
+            let directory = path.parent().unwrap_or(path).display();
+            format!(
+                "; give it to this member's user: chown -R {} {directory}",
+                rustix::process::geteuid().as_raw()
+            )
+        }
+        _ => String::new(),
+    };
+    format!(
+        "it cannot read the cluster's CA, so here no machine joins, no certificate is renewed and nothing is \
+         revoked: {error}{remedy}"
+    )
+}
+
+/// `None` when the key has a passphrase that nobody gave, which was told.
+fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, AuthorityError> {
+    if !Authority::is_locked(directory)? {
+        return Authority::load(directory).map(Some);
+    }
+    let Some(file) = &config.certs.passphrase_file.0 else {
+        tracing::warn!(
+            "the CA key has a passphrase, so no certificate is issued or renewed here: name a file with it \
+             in certs.passphrase_file"
+        );
+        return Ok(None);
+    };
+    match read_passphrase(file) {
+        Ok(passphrase) => Authority::unlock(directory, &passphrase).map(Some),
+        Err(error) => {
+            tracing::warn!(
+                file = %file.display(), %error,
+                "the passphrase of the CA key cannot be read: no certificate is issued or renewed here"
+            );
+            Ok(None)
+        }
+    }
+}
+
+/// Tells that the keys here sign no more.
+pub(crate) fn log_superseded() {
+    tracing::warn!(
+        "the CA key here no longer signs: it was rotated on another machine; copy the directory of the \
+         authority from there, or remove this one"
+    );
+}

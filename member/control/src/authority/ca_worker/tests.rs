@@ -1,0 +1,207 @@
+//! Stories of the CA worker: who is served, who waits, who is told to come again.
+
+use futures_util::FutureExt as _;
+use lineside_wire::{Role, wall_clock};
+
+use super::*;
+
+#[test]
+fn whatever_is_wrong_with_a_token_is_told_in_the_same_words() {
+    let refusals =
+        [JoinRefusal::Unknown, JoinRefusal::Expired, JoinRefusal::Used, JoinRefusal::OtherRole(Role::Node)];
+    let told: Vec<_> = refusals.iter().map(|refusal| join_fault(refusal).to_string()).collect();
+    assert!(told.iter().all(|text| *text == told[0]), "{told:?}");
+    assert_eq!(join_fault(&JoinRefusal::Unknown).code, FaultCode::PermissionDenied);
+}
+
+fn peer(n: u8) -> PeerIdentity {
+    PeerIdentity {
+        cluster: lineside_wire::ClusterId::from_bytes([9; 16]),
+        node: NodeId::from_bytes([n; 16]),
+        role: Role::Node,
+        name: "press".to_owned(),
+        not_after: std::time::SystemTime::UNIX_EPOCH,
+        serial: String::new(),
+        generation: 1,
+    }
+}
+
+/// A handle and its worker, which does not run yet.
+fn handle_and_worker(directory: &std::path::Path) -> (CaHandle, CaWorker, Receiver<Job>) {
+    let authority = Authority::create(directory, "floor", wall_clock());
+    let (jobs, jobs_out) = sync_channel(JOBS_MAX);
+    let (lists_in, lists) = watch::channel(None);
+    let certificates = Arc::<ArcSwap<JoinCertificates>>::default();
+    let problem = Arc::<ArcSwapOption<String>>::default();
+    let worker = CaWorker {
+        authority: authority.expect("a fresh directory"),
+        node: NodeId::from_bytes([1; 16]),
+        clock: Clock::system(),
+        lists: lists_in,
+        certificates: Arc::clone(&certificates),
+        version: None,
+        refresh_at: Instant::now(),
+        problem: Arc::clone(&problem),
+        missed: None,
+    };
+    let waiting = WaitingNodes::default();
+    let waiting_web = WaitingNodes::default();
+    (
+        CaHandle {
+            jobs,
+            waiting,
+            waiting_web,
+            certificates,
+            lists,
+            problem,
+            guard: PassphraseGuard::default(),
+        },
+        worker,
+        jobs_out,
+    )
+}
+
+#[tokio::test]
+async fn nothing_is_signed_for_those_who_gave_up_waiting() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (ca, mut worker, jobs) = handle_and_worker(&home.path().join("ca"));
+    let cluster = worker.authority.cluster();
+    let request = lineside_certs::CertificateRequest::new();
+    let params = RenewParams { csr: request.csr().to_vec().into() };
+    let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
+    let gone = ask(1);
+    let waiting = ask(2);
+    drop(gone);
+    while let Ok(job) = jobs.try_recv() {
+        worker.work(job);
+    }
+    waiting.await.expect("whoever waits is served");
+    assert_eq!(worker.authority.issued().expect("the disk works").len(), 1);
+}
+
+#[tokio::test]
+async fn a_member_gets_a_certificate_for_https_while_it_waits_for_its_own() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (ca, mut worker, jobs) = handle_and_worker(&home.path().join("ca"));
+    let peer = PeerIdentity { cluster: worker.authority.cluster(), ..peer(1) };
+    let csr = lineside_certs::CertificateRequest::new().csr().to_vec();
+    let web = |name: &str| {
+        ca.web(peer.clone(), WebParams { csr: csr.clone().into(), names: vec![name.to_owned()] })
+    };
+    let own = ca.renew(peer.clone(), RenewParams { csr: csr.clone().into() });
+    let first = web("press.local");
+    assert_eq!(web("press.local").await.expect_err("it waits already").code, FaultCode::Busy);
+    while let Ok(job) = jobs.try_recv() {
+        worker.work(job);
+    }
+    own.await.expect("it is renewed");
+    first.await.expect("it is issued");
+    let public = web("example.org");
+    while let Ok(job) = jobs.try_recv() {
+        worker.work(job);
+    }
+    assert_eq!(public.await.expect_err("it is a public name").code, FaultCode::InvalidParams);
+}
+
+#[tokio::test]
+async fn a_disk_that_hangs_has_those_in_the_queue_wait_and_nobody_else() {
+    let home = tempfile::tempdir().expect("a directory");
+    let directory = home.path().join("ca");
+    let authority = Authority::create(&directory, "floor", wall_clock());
+    let authority = authority.expect("a fresh directory");
+    let cluster = authority.cluster();
+    let ca = CaHandle::open(authority, NodeId::from_bytes([1; 16]), Clock::system()).expect("a thread");
+    let request = lineside_certs::CertificateRequest::new();
+    let params = RenewParams { csr: request.csr().to_vec().into() };
+    let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
+    let hangs = std::fs::File::open(directory.join("lock")).expect("it is there");
+    hangs.lock().expect("nobody has it");
+
+    // One is at work, or will be; so many wait behind it; all others hear at once that there is no room.
+    let mut waiting = Vec::new();
+    for mut answer in (1..=50).map(ask) {
+        match (&mut answer).now_or_never() {
+            Some(told) => assert_eq!(told.expect_err("there is no room").code, FaultCode::Busy),
+            None => waiting.push(answer),
+        }
+    }
+    let places = JOBS_MAX..=JOBS_MAX + 1;
+    assert!(places.contains(&waiting.len()), "{} wait", waiting.len());
+    let _at_once = ca.certificates();
+    assert_eq!(ask(1).await.expect_err("it waits already").code, FaultCode::Busy);
+    drop(hangs);
+    for answer in waiting {
+        answer.await.expect("the disk works again");
+    }
+    ask(1).await.expect("it waits no more");
+}
+
+#[test]
+fn what_another_holder_changed_is_taken_in_once_the_disk_has_room_again() {
+    let home = tempfile::tempdir().expect("a directory");
+    let [first, second] = ["first", "second"].map(|name| home.path().join(name));
+    let (_desk, mut worker, _jobs) = handle_and_worker(&first);
+    let copied = std::process::Command::new("cp").arg("-a").args([&first, &second]).status();
+    assert!(copied.expect("cp can be run").success());
+    let other = Authority::load(&second).expect("a copy is as good");
+    let node = NodeId::from_bytes([7; 16]);
+    let now = wall_clock();
+    other.revoke(&lineside_certs::Revoke::Node(node), now).expect("the disk works");
+    let told = other.trust().expect("the disk works");
+
+    // Nothing can be appended to a directory: as with a full disk, but also for root.
+    let audit = first.join("audit.jsonl");
+    let aside = first.join("aside");
+    std::fs::rename(&audit, &aside).expect("writable");
+    std::fs::create_dir(&audit).expect("writable");
+    worker.merge(Box::new(told.clone()));
+    assert!(worker.missed.is_some() && worker.authority.trust().expect("readable") != told);
+    std::fs::remove_dir(&audit).expect("it is empty");
+    std::fs::rename(&aside, &audit).expect("writable");
+    worker.merge_missed();
+    assert!(worker.missed.is_some(), "not before its time");
+    worker.missed.as_mut().expect("it was missed").1 = Instant::now();
+    worker.merge_missed();
+    assert!(worker.missed.is_none());
+    assert_eq!(worker.authority.trust().expect("readable"), told);
+}
+
+#[test]
+fn an_authority_that_cannot_be_read_is_a_problem_for_as_long() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (ca, mut worker, _jobs) = handle_and_worker(home.path());
+    assert!(worker.look() && ca.problem().is_none());
+    let registry = home.path().join("registry.json");
+    let aside = home.path().join("aside");
+    std::fs::rename(&registry, &aside).expect("writable");
+    assert!(worker.look(), "it serves on, for when it is back");
+    assert!(ca.problem().is_some_and(|problem| problem.contains("registry.json")), "{:?}", ca.problem());
+    std::fs::rename(&aside, &registry).expect("writable");
+    assert!(worker.look() && ca.problem().is_none());
+}
+
+#[tokio::test]
+async fn a_full_desk_says_busy_at_once_and_a_closed_one_says_so() {
+    let (jobs, jobs_out) = sync_channel(1);
+    let (lists_in, lists) = watch::channel(None);
+    let waiting = WaitingNodes::default();
+    let waiting_web = WaitingNodes::default();
+    let problem = Arc::default();
+    let ca = CaHandle {
+        jobs,
+        waiting,
+        waiting_web,
+        certificates: Arc::default(),
+        lists,
+        problem,
+        guard: PassphraseGuard::default(),
+    };
+    let ask = |n| ca.renew(peer(n), RenewParams { csr: Vec::new().into() });
+    let waiting = ask(1);
+    assert_eq!(ask(2).await.expect_err("one job fills it").code, FaultCode::Busy);
+    assert!(ca.is_open());
+    drop((jobs_out, lists_in));
+    assert_eq!(waiting.await.expect_err("nobody works").code, FaultCode::Unreachable);
+    assert_eq!(ask(3).await.expect_err("nobody works").code, FaultCode::Unreachable);
+    assert!(!ca.is_open());
+}

@@ -1,0 +1,66 @@
+//! `login.create`: a single-use code for the web UI of this member's gateway.
+
+use std::sync::Arc;
+
+use lineside_certs::PeerIdentity;
+use lineside_gateway::{GatewayRpc, LoginCode, LoginParams, Operator};
+use lineside_mesh::{Incoming, Served};
+use lineside_wire::{Fault, FaultCode, MemberState, PayloadBuilder, Role, decode_part};
+use zeroize::Zeroizing;
+
+use super::{ca_worker::CaHandle, passphrase_guard::PassphraseGuard};
+use crate::cluster::address::dialable;
+
+/// Longest name of a person, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Serves one call. `ca` is there on a CA host.
+pub fn serve(
+    call: Incoming,
+    local: Arc<MemberState>,
+    gateway: Option<GatewayRpc>,
+    ca: Option<CaHandle>,
+) -> Served {
+    Served::Later(Box::pin(async move {
+        let guard = ca.map(|ca| ca.guard).unwrap_or_default();
+        match create(&call.peer, &call.params, &local, gateway.as_ref(), &guard).await {
+            Ok(code) => call.reply.answer(&code, None, PayloadBuilder::new()),
+            Err(fault) => call.reply.fail(&fault, None),
+        }
+    }))
+}
+
+/// Makes a code for a command on this machine, or for an admin.
+async fn create(
+    peer: &PeerIdentity,
+    params: &[u8],
+    local: &MemberState,
+    gateway: Option<&GatewayRpc>,
+    guard: &PassphraseGuard,
+) -> Result<LoginCode, Fault> {
+    // On a CA host a session creates keys, which the stolen certificate of another member must not be able to.
+    if peer.node != local.node && peer.role != Role::Admin {
+        let text =
+            format!("a login is created only by `lineside login` on {} itself, or by an admin", local.name);
+        return Err(Fault::new(FaultCode::PermissionDenied, text));
+    }
+    let Some(gateway) = gateway else {
+        let text = format!("{} has no gateway: run it on a machine that serves the web UI", local.name);
+        return Err(Fault::new(FaultCode::InvalidRequest, text));
+    };
+    let LoginParams { name, passphrase } = decode_part(params)?;
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        let text = format!("the name must have 1 to {NAME_BYTES_MAX} bytes and no control character");
+        return Err(Fault::new(FaultCode::InvalidParams, text));
+    }
+    let http = local.http.unwrap_or_else(|| dialable(gateway.shared().config().http));
+    let is_locked = guard.is_locked().await;
+    // An unencrypted key opens with any text, which must not count once it gets a passphrase.
+    let passphrase = passphrase.map(Zeroizing::new).filter(|_| is_locked);
+    let has_passphrase = passphrase.is_some();
+    if let Some(passphrase) = passphrase {
+        guard.check(passphrase).await?;
+    }
+    let code = gateway.shared().auth.make_login_code(Operator { name, has_passphrase }, http);
+    Ok(LoginCode { lacks_passphrase: is_locked && !has_passphrase, ..code })
+}

@@ -1,0 +1,10 @@
+//! Certificates: the cluster's authority where its key is here, this member's own, and those of HTTPS. Also the logins
+//! and API keys that operators get through this member's gateway.
+
+pub mod ca_key;
+pub mod ca_worker;
+pub mod https_certificate;
+pub mod login;
+pub mod passphrase_guard;
+pub mod trust_agent;
+pub mod trust_metrics;

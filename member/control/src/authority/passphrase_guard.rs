@@ -1,0 +1,45 @@
+//! Notices a passphrase that the CA key got while this member runs with the key in memory.
+//!
+//! Whoever can run `lineside login` but does not know the passphrase must not get a lasting API key through the member.
+
+use std::path::PathBuf;
+
+use lineside_certs::{AUTHORITY_DIRECTORY, Authority};
+use lineside_disk::FileWorker;
+use lineside_member_config::Config;
+use lineside_wire::{Fault, FaultCode};
+use zeroize::Zeroizing;
+
+#[derive(Clone, Default)]
+pub struct PassphraseGuard {
+    /// That of the CA key. `None` if the member has a passphrase file, which such a user can read as well.
+    directory: Option<PathBuf>,
+    files: FileWorker,
+}
+
+impl PassphraseGuard {
+    pub(crate) fn new(config: &Config) -> Self {
+        let directory =
+            config.certs.passphrase_file.0.is_none().then(|| config.data_dir().join(AUTHORITY_DIRECTORY));
+        Self { directory, files: FileWorker::default() }
+    }
+
+    /// Whether a login needs the passphrase to create a lasting key. A key that cannot be read counts as encrypted.
+    pub async fn is_locked(&self) -> bool {
+        let Some(directory) = self.directory.clone() else { return false };
+        let read = move || Authority::is_locked(&directory).map_err(|error| error.to_string());
+        self.files.run(read).await.unwrap_or(true)
+    }
+
+    /// # Errors
+    /// The CA key does not open with this passphrase.
+    pub(crate) async fn check(&self, passphrase: Zeroizing<String>) -> Result<(), Fault> {
+        let Some(directory) = self.directory.clone() else { return Ok(()) };
+        let unlock =
+            move || Authority::unlock(&directory, &passphrase).map(drop).map_err(|error| error.to_string());
+        self.files
+            .run(unlock)
+            .await
+            .map_err(|error| Fault::new(FaultCode::PermissionDenied, error.to_string()))
+    }
+}

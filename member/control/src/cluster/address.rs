@@ -1,0 +1,211 @@
+//! This member's addresses: those that it announces, and the file that local commands read.
+
+pub(crate) mod choice;
+pub mod saved;
+pub(crate) mod system;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use lineside_member_config::Config;
+use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
+use serde::{Deserialize, Serialize};
+
+use self::choice::{Choice, Interface, PeerCounts};
+
+/// Addresses that are told to a machine that is to reach this member: it tries them in turn, and a line that a person
+/// carries must not wrap for ever.
+const REACHABLE_MAX: usize = 4;
+
+/// The addresses at which other machines reach a member with these settings: the advertised one first, then those of
+/// the other usable interfaces. Loopback only where it listens there alone; none without a network, and none while the
+/// port is not known.
+pub fn reachable(config: &Config) -> Vec<SocketAddr> {
+    let sockets = Sockets { advertise: config.member.advertise, members: config.member.listen, http: None };
+    sockets.reachable(&Choice::default().look(&sockets.interfaces(), &PeerCounts::new()))
+}
+
+/// What a member's sockets are bound to, and the address that its settings name.
+///
+/// `offered` in its methods are the machine's addresses, the best first.
+#[derive(Clone, Copy, Debug)]
+pub struct Sockets {
+    pub advertise: Option<SocketAddr>,
+    pub members: SocketAddr,
+    pub http: Option<SocketAddr>,
+}
+
+impl Sockets {
+    /// Returns whether the member chooses its address: it is neither set nor bound to.
+    pub(crate) const fn chooses(&self) -> bool {
+        self.advertise.is_none() && self.members.ip().is_unspecified()
+    }
+
+    /// Returns the interfaces to choose from.
+    pub(crate) fn interfaces(&self) -> Vec<Interface> {
+        system::interfaces(self.members.is_ipv6())
+    }
+
+    /// Returns the address to announce; `None` when only this machine could reach it.
+    pub fn announced(&self, offered: &[IpAddr]) -> Option<SocketAddr> {
+        let Some(set) = self.advertise else { return self.listening(offered).into_iter().next() };
+        Some(SocketAddr::new(set.ip(), if set.port() == 0 { self.members.port() } else { set.port() }))
+    }
+
+    /// Writes the addresses into a member's state.
+    pub fn describe(&self, state: &mut MemberState, offered: &[IpAddr]) {
+        state.address = self.announced(offered).unwrap_or_else(|| dialable(self.members));
+        // An address that is set is the operator's choice of network.
+        let further = self.listening(offered).into_iter().take(MEMBER_ADDRESSES_MAX).skip(1);
+        state.addresses = further.filter(|_| self.chooses()).collect();
+        state.http = self.http.map(|bound| {
+            // Clients are told the address that members are, unless those only meet on this machine.
+            let ips = std::iter::once(state.address.ip()).filter(|ip| !ip.is_loopback());
+            let mut ips = ips.chain(offered.iter().copied()).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
+            match ips.next().filter(|_| bound.ip().is_unspecified()) {
+                Some(ip) => SocketAddr::new(ip, bound.port()),
+                None => dialable(bound),
+            }
+        });
+    }
+
+    /// Returns the addresses for a join token, each once.
+    pub fn reachable(&self, offered: &[IpAddr]) -> Vec<SocketAddr> {
+        let announced = self.announced(offered);
+        let others = self.listening(offered).into_iter().filter(|address| Some(*address) != announced);
+        announced
+            .into_iter()
+            .chain(others)
+            .filter(|address| address.port() != 0)
+            .take(REACHABLE_MAX)
+            .collect()
+    }
+
+    fn listening(&self, offered: &[IpAddr]) -> Vec<SocketAddr> {
+        if self.members.ip().is_unspecified() {
+            offered.iter().map(|ip| SocketAddr::new(*ip, self.members.port())).collect()
+        } else {
+            vec![self.members]
+        }
+    }
+}
+
+/// The same address as a program on this machine dials it.
+pub(crate) fn dialable(address: SocketAddr) -> SocketAddr {
+    let ip = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(ip, address.port())
+}
+
+/// What a running member writes for the commands on its machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressFile {
+    /// Its process id.
+    pub pid: u32,
+    /// Its id in the cluster.
+    pub node: NodeId,
+    /// Where it listens for members and clients (UDP).
+    pub members: SocketAddr,
+    /// Where it serves HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<SocketAddr>,
+    /// Where it serves gRPC alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grpc: Option<SocketAddr>,
+    /// Where other machines reach it: what a join token made here carries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reachable: Vec<SocketAddr>,
+    /// Its model repository, which a flag may have named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub models: Option<std::path::PathBuf>,
+}
+
+impl AddressFile {
+    /// Of this process, whose sockets are bound to these addresses.
+    pub fn new(
+        config: &Config,
+        node: NodeId,
+        sockets: Sockets,
+        grpc: Option<SocketAddr>,
+        reachable: Vec<SocketAddr>,
+    ) -> Self {
+        Self {
+            pid: std::process::id(),
+            node,
+            members: dialable(sockets.members),
+            http: sockets.http.map(dialable),
+            grpc: grpc.map(dialable),
+            reachable,
+            // JSON cannot hold a path that is not UTF-8.
+            models: std::path::absolute(config.models_dir()).ok().filter(|path| path.to_str().is_some()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::Role;
+
+    use super::*;
+
+    const OFFERED: [IpAddr; 2] =
+        [IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), IpAddr::V4(Ipv4Addr::new(192, 168, 1, 7))];
+
+    fn address(text: &str) -> SocketAddr {
+        text.parse().expect("an address")
+    }
+
+    fn sockets(advertise: Option<&str>, members: &str, http: &str) -> Sockets {
+        Sockets { advertise: advertise.map(address), members: address(members), http: Some(address(http)) }
+    }
+
+    /// The addresses for members, then that for HTTP.
+    fn told(sockets: Sockets, offered: &[IpAddr]) -> Vec<String> {
+        let mut state = MemberState::new(NodeId::from_bytes([1; 16]), Role::Node, sockets.members);
+        sockets.describe(&mut state, offered);
+        state.all_addresses().chain(state.http).map(|address| address.to_string()).collect()
+    }
+
+    #[test]
+    fn members_are_offered_every_address_and_clients_the_announced_one() {
+        let any = sockets(None, "0.0.0.0:7443", "0.0.0.0:8080");
+        assert_eq!(told(any, &OFFERED), ["10.0.0.7:7443", "192.168.1.7:7443", "10.0.0.7:8080"]);
+        assert_eq!(told(any, &[]), ["127.0.0.1:7443", "127.0.0.1:8080"], "a machine without a network");
+    }
+
+    #[test]
+    fn an_address_that_is_set_or_bound_to_wins_for_members_and_clients() {
+        let set = sockets(Some("192.0.2.7:0"), "0.0.0.0:50123", "0.0.0.0:8080");
+        assert_eq!(told(set, &OFFERED), ["192.0.2.7:50123", "192.0.2.7:8080"]);
+        let bound = sockets(None, "192.168.1.7:7443", "0.0.0.0:8080");
+        assert_eq!(told(bound, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
+        let local_members = sockets(None, "127.0.0.1:7443", "0.0.0.0:8080");
+        assert_eq!(told(local_members, &OFFERED), ["127.0.0.1:7443", "10.0.0.7:8080"]);
+        let local_http = sockets(Some("[fd00::7]:7443"), "[::]:7443", "127.0.0.1:8080");
+        assert_eq!(told(local_http, &OFFERED), ["[fd00::7]:7443", "127.0.0.1:8080"]);
+    }
+
+    #[test]
+    fn a_token_has_the_advertised_address_first_and_each_address_once() {
+        let set = sockets(Some("192.168.1.7:7443"), "0.0.0.0:7443", "0.0.0.0:8080");
+        assert_eq!(set.reachable(&OFFERED), [address("192.168.1.7:7443"), address("10.0.0.7:7443")]);
+        let many: Vec<IpAddr> = (1..=9).map(|last| [10, 0, 1, last].into()).collect();
+        assert_eq!(set.reachable(&many).len(), REACHABLE_MAX);
+    }
+
+    #[test]
+    fn a_member_on_loopback_is_reached_there_and_one_without_a_port_nowhere() {
+        let reachable = |members| sockets(None, members, "0.0.0.0:8080").reachable(&OFFERED);
+        assert_eq!(reachable("127.0.0.1:50123"), [address("127.0.0.1:50123")]);
+        assert_eq!(reachable("127.0.0.1:0"), []);
+    }
+
+    #[test]
+    fn nobody_dials_an_unspecified_address() {
+        assert_eq!(dialable(address("0.0.0.0:80")), address("127.0.0.1:80"));
+        assert_eq!(dialable(address("[::]:80")), address("[::1]:80"));
+        assert_eq!(dialable(address("10.1.2.3:80")), address("10.1.2.3:80"));
+    }
+}

@@ -1,0 +1,56 @@
+//! Reads the machine's interfaces and routes.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use if_addrs::IfOperStatus;
+
+use super::choice::{Interface, Kind};
+
+/// How the names of interfaces begin that lead to containers and virtual machines.
+const BRIDGES: [&str; 10] =
+    ["docker", "br-", "veth", "virbr", "cni", "lxc", "lxd", "podman", "flannel", "vboxnet"];
+/// The same for VPNs, where the interface is not marked as point-to-point anyway.
+const TUNNELS: [&str; 5] = ["tun", "tap", "wg", "tailscale", "zt"];
+
+/// Reserved for documentation (RFC 5737, RFC 3849), so only a default route leads there.
+const FAR_AWAY: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// Returns the addresses at which other machines might reach a socket of this family, in the system's order.
+pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
+    let mut found = if_addrs::get_if_addrs().unwrap_or_default();
+    found.retain(|interface| match interface.ip() {
+        ip if ip.is_loopback() => false,
+        IpAddr::V4(_) => true,
+        // A link-local one is worth nothing without the name of the other machine's interface.
+        IpAddr::V6(ip) => with_v6 && !ip.is_unicast_link_local(),
+    });
+    let routed: Vec<_> = FAR_AWAY.into_iter().filter(|_| found.len() > 1).filter_map(source_for).collect();
+    let described = found.iter().map(|interface| Interface {
+        ip: interface.ip(),
+        kind: kind(&interface.name, interface.is_p2p),
+        has_carrier: matches!(interface.oper_status, IfOperStatus::Up | IfOperStatus::Unknown),
+        has_default_route: routed.contains(&interface.ip()),
+    });
+    described.collect()
+}
+
+/// Returns the own address from which packets to `peer` would leave. Connecting a UDP socket sends nothing.
+pub(crate) fn source_for(peer: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(SocketAddr::new(peer, 1)).ok()?;
+    socket.local_addr().ok().map(|address| address.ip())
+}
+
+fn kind(name: &str, is_point_to_point: bool) -> Kind {
+    let is_one_of = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+    if is_one_of(&BRIDGES) {
+        Kind::Bridge
+    } else if is_point_to_point || is_one_of(&TUNNELS) {
+        Kind::Tunnel
+    } else {
+        Kind::Card
+    }
+}

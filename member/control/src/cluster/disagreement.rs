@@ -1,0 +1,232 @@
+//! Where gossip and this gateway's own calls contradict each other. Pure: takes what both say and `now`.
+//!
+//! Gossip says who may exist; whether a node can be used, this gateway's own calls tell, and they are believed first:
+//!
+//! * Gossip says that a node is down that answered us a moment ago: gossip is wrong, or one of its members lies. The
+//!   node is only put last, as a suspect is. As long as it goes on answering it stays; two seconds after its last
+//!   answer gossip is right.
+//! * Gossip says that a node is alive, and our calls to it go on failing: it hangs, or the network between us is
+//!   broken. The balancer has ejected it already; here it is noticed.
+//!
+//! Either is counted once per episode, however long it lasts: a number that grows is a network, or a member, to look at.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use lineside_client::PeerStatistics;
+use lineside_wire::{NodeId, Standing};
+
+/// A response is proof of life for so long. Gossip takes longer than this from a member's death to its own verdict, so an
+/// answer from before the death is never taken for one after it.
+pub(crate) const PROOF_FOR: Duration = Duration::from_secs(2);
+
+/// Calls that fail for less than this are no contradiction: gossip needs a few seconds itself.
+const FAILS_FOR: Duration = Duration::from_secs(10);
+
+/// After so long without an ejection nobody knows whether calls would still fail.
+const EJECTION_FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+
+/// A contradiction that has just been found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disagreement {
+    /// Gossip says that it is down, and it answers.
+    DownAndAnswers,
+    /// Gossip says that it is alive, and calls to it fail.
+    AliveAndFails,
+}
+
+/// How often there was one, since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) down_and_answers: u64,
+    pub(crate) alive_and_fails: u64,
+}
+
+/// What is remembered of a node while it lasts.
+#[derive(Debug, Default)]
+struct Episode {
+    /// It was counted that gossip says it is down.
+    is_down_counted: bool,
+    failing: Option<FailingCalls>,
+}
+
+#[derive(Debug)]
+struct FailingCalls {
+    since: Instant,
+    ejected_at: Instant,
+    is_counted: bool,
+}
+
+/// The contradictions there are. Nodes that are not asked about are forgotten by [`Disagreements::retain`].
+#[derive(Debug, Default)]
+pub(crate) struct Disagreements {
+    episodes: BTreeMap<NodeId, Episode>,
+    counts: Counts,
+}
+
+impl Disagreements {
+    pub(crate) const fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// What the balancer is to take a node for, by what gossip says of it and what our own calls came to.
+    pub(crate) fn judge(
+        &mut self,
+        node: NodeId,
+        gossip: Standing,
+        own: Option<&PeerStatistics>,
+        now: Instant,
+    ) -> (Standing, Option<Disagreement>) {
+        let Some(own) = own else { return (gossip, None) };
+        match gossip {
+            Standing::Down => self.down(node, own),
+            Standing::Alive | Standing::Suspect => {
+                let episode = self.episodes.entry(node).or_default();
+                episode.is_down_counted = false;
+                let disagreement = episode.fails(own, now).then_some(Disagreement::AliveAndFails);
+                self.counts.alive_and_fails += u64::from(disagreement.is_some());
+                (gossip, disagreement)
+            }
+            // The one is the member's own word and the other the authority's.
+            Standing::Left | Standing::Revoked => {
+                self.episodes.remove(&node);
+                (gossip, None)
+            }
+        }
+    }
+
+    fn down(&mut self, node: NodeId, own: &PeerStatistics) -> (Standing, Option<Disagreement>) {
+        let episode = self.episodes.entry(node).or_default();
+        episode.failing = None;
+        if own.heard_ago.is_none_or(|ago| ago > PROOF_FOR) {
+            return (Standing::Down, None);
+        }
+        if std::mem::replace(&mut episode.is_down_counted, true) {
+            return (Standing::Suspect, None);
+        }
+        self.counts.down_and_answers += 1;
+        (Standing::Suspect, Some(Disagreement::DownAndAnswers))
+    }
+
+    /// Forgets the nodes that are not to be kept.
+    pub(crate) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.episodes.retain(|node, _| keep(*node));
+    }
+}
+
+impl Episode {
+    /// Whether calls have failed for long enough just now.
+    fn fails(&mut self, own: &PeerStatistics, now: Instant) -> bool {
+        if own.ejected_for.is_some() {
+            let new = || FailingCalls { since: now, ejected_at: now, is_counted: false };
+            let failing = self.failing.get_or_insert_with(new);
+            failing.ejected_at = now;
+            let is_long = now.saturating_duration_since(failing.since) >= FAILS_FOR;
+            return is_long && !std::mem::replace(&mut failing.is_counted, true);
+        }
+        self.failing
+            .take_if(|failing| now.saturating_duration_since(failing.ejected_at) > EJECTION_FORGOTTEN_AFTER);
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn now() -> Instant {
+        tokio::time::Instant::now().into_std()
+    }
+
+    const PRESS: NodeId = NodeId::from_bytes([1; 16]);
+
+    fn heard(ms_ago: u64) -> PeerStatistics {
+        PeerStatistics { heard_ago: Some(Duration::from_millis(ms_ago)), ..PeerStatistics::default() }
+    }
+
+    fn ejected() -> PeerStatistics {
+        PeerStatistics { ejected_for: Some(Duration::from_secs(1)), ..PeerStatistics::default() }
+    }
+
+    #[test]
+    fn a_node_that_answers_is_not_dead_because_gossip_says_so() {
+        let mut disagreements = Disagreements::default();
+        let now = now();
+        let mut judge = |own| disagreements.judge(PRESS, Standing::Down, Some(&own), now);
+        assert_eq!(judge(heard(100)), (Standing::Suspect, Some(Disagreement::DownAndAnswers)));
+        assert_eq!(judge(heard(1_900)), (Standing::Suspect, None), "one episode counts once");
+        assert_eq!(judge(heard(2_100)), (Standing::Down, None), "now gossip is right");
+        assert_eq!(judge(heard(10)), (Standing::Suspect, None), "an answer that came late");
+        assert_eq!(disagreements.counts().down_and_answers, 1);
+    }
+
+    #[test]
+    fn the_next_time_is_another_episode() {
+        let mut disagreements = Disagreements::default();
+        let now = now();
+        for _ in 0..3 {
+            disagreements.judge(PRESS, Standing::Down, Some(&heard(5)), now);
+            disagreements.judge(PRESS, Standing::Alive, Some(&heard(5)), now);
+        }
+        assert_eq!(disagreements.counts().down_and_answers, 3);
+    }
+
+    #[test]
+    fn who_was_never_called_or_never_answered_is_what_gossip_says() {
+        let mut disagreements = Disagreements::default();
+        let now = now();
+        for own in [None, Some(PeerStatistics::default())] {
+            let judged = disagreements.judge(PRESS, Standing::Down, own.as_ref(), now);
+            assert_eq!(judged, (Standing::Down, None));
+        }
+    }
+
+    #[test]
+    fn who_left_or_was_revoked_is_gone_however_well_it_answers() {
+        let mut disagreements = Disagreements::default();
+        let now = now();
+        for standing in [Standing::Left, Standing::Revoked] {
+            assert_eq!(disagreements.judge(PRESS, standing, Some(&heard(1)), now), (standing, None));
+        }
+        assert_eq!(disagreements.counts(), Counts::default());
+    }
+
+    #[test]
+    fn a_node_that_heartbeats_and_fails_our_calls_is_counted_after_a_while_and_once() {
+        let mut disagreements = Disagreements::default();
+        let start = now();
+        let mut found = Vec::new();
+        for second in 0..60 {
+            // An ejection ends, the call of the probation fails, and the next one begins.
+            let own = if second % 4 == 3 { PeerStatistics::default() } else { ejected() };
+            let now = start + Duration::from_secs(second);
+            let (standing, new) = disagreements.judge(PRESS, Standing::Alive, Some(&own), now);
+            assert_eq!(standing, Standing::Alive, "the balancer has ejected it, and needs no other word");
+            found.extend(new.map(|_| second));
+        }
+        assert_eq!(found, [10]);
+    }
+
+    #[test]
+    fn a_failure_now_and_then_is_no_contradiction() {
+        let mut disagreements = Disagreements::default();
+        let start = now();
+        for second in 0..120 {
+            let own = if second % 20 < 2 { ejected() } else { heard(10) };
+            let now = start + Duration::from_secs(second);
+            assert_eq!(disagreements.judge(PRESS, Standing::Alive, Some(&own), now).1, None);
+        }
+    }
+
+    #[test]
+    fn what_is_no_longer_asked_about_is_forgotten() {
+        let mut disagreements = Disagreements::default();
+        let now = now();
+        disagreements.judge(PRESS, Standing::Down, Some(&heard(5)), now);
+        disagreements.retain(|_| false);
+        assert!(disagreements.episodes.is_empty());
+        assert_eq!(disagreements.counts().down_and_answers, 1, "what was counted stays");
+    }
+}

@@ -1,0 +1,34 @@
+//! What another node isolates is isolated here, too: an input that ended its process may come here next.
+
+use std::sync::Arc;
+
+use lineside_client::Roster;
+use lineside_node::Node;
+use lineside_wire::{Isolation, NodeId};
+
+use super::state::ClusterState;
+
+/// Tells the node what the others say of their models, at each change, until it is aborted.
+pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -> &'static str {
+    let mut changed = cluster_state.changed();
+    let mut told = Vec::new();
+    loop {
+        changed.borrow_and_update();
+        let words = words(&cluster_state.roster(), own);
+        if words != told {
+            node.isolated_elsewhere(&words);
+            told = words;
+        }
+        if changed.changed().await.is_err() {
+            return "the roster";
+        }
+    }
+}
+
+/// The models that other nodes isolate, by the hashes of their files.
+fn words(roster: &Roster, own: NodeId) -> Vec<(String, Isolation)> {
+    let others = roster.rows().iter().filter(|row| row.node != own);
+    let models = others.filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+    let engines = models.filter_map(|model| model.engine.as_deref());
+    engines.filter_map(|engine| Some((engine.sha256.clone(), engine.isolation.clone()?))).collect()
+}

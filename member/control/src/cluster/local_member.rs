@@ -1,0 +1,198 @@
+//! This member's own state: one value, read by every greeting and every thread.
+
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::UNIX_EPOCH,
+};
+
+use arc_swap::ArcSwap;
+use lineside_certs::Identity;
+use lineside_member_config::Config;
+use lineside_wire::{
+    ClusterId, Diagnostic, GREETED_COPIES_MAX, Greeting, MemberState, NodeId, PROTOCOL_VERSION,
+    REQUEST_LIST_BYTES_MAX, problem, shorten_models,
+};
+
+use super::{brokers, clock_skew};
+use crate::{cordon::is_cordoned, data_dir::state_directory, roles::Roles};
+
+/// The state that greetings, `member.state` and gossip tell. Written by the network's thread alone.
+pub struct LocalMember {
+    cluster: ClusterId,
+    state: ArcSwap<MemberState>,
+    /// The revision from which on the state tells what became of every model that was found at the start.
+    loaded: OnceLock<u64>,
+    /// Whether the gossip thread takes turns.
+    gossips: AtomicBool,
+}
+
+/// What a member says of itself before its first socket is open. `authority` says whether its key is here.
+pub fn initial_state(
+    config: &Config,
+    roles: Roles,
+    identity: &Identity,
+    authority: bool,
+    epoch: u64,
+) -> MemberState {
+    let mut state = MemberState {
+        name: config.member.name.clone().unwrap_or_else(|| identity.name().to_owned()),
+        software: env!("CARGO_PKG_VERSION").to_owned(),
+        gateway: roles.gateway,
+        epoch,
+        cordoned: roles.node && is_cordoned(&state_directory(config)),
+        weight: u16::try_from(config.node.weight.get()).unwrap_or(u16::MAX),
+        labels: config.member.labels_by_name(),
+        diagnostics: Vec::from_iter(brokers::connecting(&config.brokers, &[]).filter(|_| roles.gateway)),
+        ..MemberState::new(identity.node(), identity.role(), config.member.listen)
+    };
+    describe(&mut state, identity, authority);
+    state
+}
+
+impl LocalMember {
+    pub fn new(cluster: ClusterId, state: MemberState) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
+            state: ArcSwap::from_pointee(state),
+            loaded: OnceLock::new(),
+            gossips: AtomicBool::new(true),
+        })
+    }
+
+    pub fn state(&self) -> Arc<MemberState> {
+        self.state.load_full()
+    }
+
+    /// This member's greeting to a peer.
+    pub fn greeting(&self) -> Greeting {
+        let mut member = MemberState::clone(&self.state.load());
+        let shared = member
+            .shared
+            .as_ref()
+            .map_or(0, |shared| shared.copies.len() + shared.removals.len() + shared.idle.len());
+        let is_long = shared > GREETED_COPIES_MAX;
+        if is_long {
+            member.shared = None;
+        }
+        // Diagnostics share the room of the models: a greeting that is too long would keep the member from connecting.
+        let room = REQUEST_LIST_BYTES_MAX.saturating_sub(member.extensions().map_or(0, |bytes| bytes.len()));
+        if !shorten_models(&mut member.models, room) || is_long {
+            // Of a revision before the one that gossip tells of: whoever is greeted asks for the whole list.
+            member.revision = 0;
+        }
+        Greeting {
+            protocol: PROTOCOL_VERSION,
+            cluster: self.cluster,
+            member: Some(member),
+            clock_ms: clock_skew::clock_ms(),
+        }
+    }
+
+    /// The state now is that of a member that has loaded what it found at its start, or has nothing to load. For good.
+    pub fn set_loaded(&self) {
+        let _before = self.loaded.set(self.state.load().revision);
+    }
+
+    /// Whether [`Self::set_loaded`] was called.
+    pub fn is_loaded(&self) -> bool {
+        self.loaded.get().is_some()
+    }
+
+    /// Whether an operator keeps new work from this member. For the path of a call: copies nothing.
+    pub fn is_cordoned(&self) -> bool {
+        self.state.load().cordoned
+    }
+
+    /// Whether the gossip thread took a turn of late.
+    pub fn gossips(&self) -> bool {
+        self.gossips.load(Ordering::Relaxed)
+    }
+
+    /// Notes that it did, or not.
+    pub fn set_gossips(&self, gossips: bool) {
+        self.gossips.store(gossips, Ordering::Relaxed);
+    }
+
+    /// This member, while whoever has heard this of its state may not know yet what became of its models.
+    pub fn starts(&self, told: impl FnOnce(NodeId) -> Option<u64>) -> Option<NodeId> {
+        let node = self.state.load().node;
+        let is_told = |loaded: &u64| told(node).is_some_and(|told| *loaded <= told);
+        (!self.loaded.get().is_some_and(is_told)).then_some(node)
+    }
+
+    /// Replaces the diagnostics about one subject. Returns the new state if they differ.
+    pub fn set_diagnostics(&self, about: &str, mut new: Vec<Diagnostic>) -> Option<MemberState> {
+        // Problems sort before warnings, so that the limit never hides that the cluster is degraded.
+        new.sort();
+        new.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
+        self.change(|state| {
+            state.diagnostics.retain(|diagnostic| diagnostic.about != about);
+            state.diagnostics.extend(new);
+            state.diagnostics.sort();
+        })
+    }
+
+    /// Changes the state; gives the new one, under its next revision, when something is different.
+    pub fn change(&self, change: impl FnOnce(&mut MemberState)) -> Option<MemberState> {
+        let old = self.state.load();
+        let mut new = MemberState::clone(&old);
+        change(&mut new);
+        if new == **old {
+            return None;
+        }
+        new.revision = old.revision + 1;
+        self.state.store(Arc::new(new.clone()));
+        Some(new)
+    }
+}
+
+/// Writes what an identity says into the state that others are told.
+pub fn describe(state: &mut MemberState, identity: &Identity, authority: bool) {
+    let expires = identity.not_after().duration_since(UNIX_EPOCH);
+    state.certificate_expires = expires.map_or(0, |since| since.as_secs());
+    state.certificate_generation = identity.holder().generation;
+    state.trust = identity.trust().stamp();
+    state.authority = authority;
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{NodeId, Role};
+
+    use super::*;
+
+    fn state() -> MemberState {
+        MemberState {
+            name: "press".into(),
+            software: "0.1.0".into(),
+            epoch: 3,
+            certificate_generation: 1,
+            ..MemberState::new(NodeId::from_bytes([1; 16]), Role::Node, ([127, 0, 0, 1], 7443).into())
+        }
+    }
+
+    #[test]
+    fn a_member_starts_until_others_have_heard_what_became_of_its_models() {
+        let local = LocalMember::new(ClusterId::from_bytes([9; 16]), state());
+        assert_eq!(local.starts(|_| Some(7)), Some(NodeId::from_bytes([1; 16])));
+        local.change(|state| state.gateway = true).expect("something changed");
+        local.set_loaded();
+        assert!(local.starts(|_| Some(0)).is_some() && local.starts(|_| None).is_some());
+        assert_eq!(local.starts(|_| Some(1)), None);
+        local.change(|state| state.gateway = false).expect("something changed");
+        local.set_loaded();
+        assert_eq!(local.starts(|_| Some(1)), None, "once and for good");
+    }
+
+    #[test]
+    fn every_change_is_a_new_revision_and_no_change_is_none() {
+        let local = LocalMember::new(ClusterId::from_bytes([9; 16]), state());
+        assert_eq!(local.change(|state| state.draining = false), None);
+        let changed = local.change(|state| state.draining = true).expect("something changed");
+        assert_eq!((changed.revision, changed.draining), (1, true));
+        assert_eq!(local.greeting().member.expect("a member").revision, 1);
+    }
+}

@@ -1,0 +1,492 @@
+//! The cluster as this process knows it, in the form that callers ask for: discovery's view made into a roster.
+//!
+//! What gossip says of a node's state has the last word but one: where this gateway's own calls prove the contrary, they
+//! have it ([`super::disagreement`]).
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use lineside_certs::Credentials;
+use lineside_client::{Balancer, PeerStatistics, Roster};
+use lineside_discovery::{ClusterView, Counters, Discovery, Member};
+use lineside_gateway::MembershipReport;
+use lineside_mesh::{AddressBook, Destination, Mesh};
+use lineside_wire::{ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, NodeId, Standing, shorten_members};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::{
+    clock_skew::ClockSkews,
+    disagreement::{Disagreement, Disagreements},
+    initial_sync::InitialSync,
+};
+
+/// How often own evidence is compared with gossip, which may say nothing new for long. A response proves that a node is
+/// alive for two seconds.
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
+
+/// What is known now. Read by every thread without a lock; written by [`ClusterState::follow`] alone.
+pub struct ClusterState {
+    now: ArcSwap<Snapshot>,
+    changed: watch::Sender<()>,
+    /// Of the gateway, where there is one: it takes the nodes as candidates, and knows how they do.
+    balancer: Option<Arc<Balancer>>,
+    /// Held for a comparison, or to read the counts.
+    disagreements: Mutex<Disagreements>,
+    /// Held for a comparison.
+    initial_sync: Mutex<InitialSync>,
+    is_complete: AtomicBool,
+    context: ClusterContext,
+}
+
+/// What rows say beside what discovery knows.
+pub struct ClusterContext {
+    /// How far others' clocks are ahead.
+    pub skews: Arc<ClockSkews>,
+    /// Whether the trust list in force has taken a node's id.
+    pub(crate) revoked: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// Whose counters the metrics show.
+    pub discovery: Option<Discovery>,
+    /// Where members are reached, and where not.
+    pub addresses: AddressBook,
+    /// Whether there is somebody to be found.
+    pub looks: bool,
+}
+
+impl ClusterContext {
+    /// Of a member that takes part. `looks` says whether there is somebody to be found.
+    pub fn new(
+        skews: &Arc<ClockSkews>,
+        credentials: &Credentials,
+        discovery: &Discovery,
+        mesh: &Mesh,
+        looks: bool,
+    ) -> Self {
+        let credentials = credentials.clone();
+        let revoked = Box::new(move |node: NodeId| credentials.identity().trust().has_revoked(node));
+        let addresses = mesh.addresses().clone();
+        Self { skews: Arc::clone(skews), revoked, discovery: Some(discovery.clone()), addresses, looks }
+    }
+}
+
+/// The nodes whose state this gateway knows better than gossip.
+type StandingOverrides = BTreeMap<NodeId, Standing>;
+
+struct Snapshot {
+    view: Arc<ClusterView>,
+    corrected: StandingOverrides,
+    roster: Arc<Roster>,
+}
+
+impl ClusterState {
+    /// Begins with a view; `balancer` learns of the nodes.
+    pub fn new(
+        view: Arc<ClusterView>,
+        balancer: Option<Arc<Balancer>>,
+        context: ClusterContext,
+    ) -> Arc<Self> {
+        let corrected = StandingOverrides::new();
+        let roster = Arc::new(roster(&view, &corrected, &context));
+        let cluster_state = Self {
+            now: ArcSwap::from_pointee(Snapshot { view, corrected, roster }),
+            changed: watch::Sender::new(()),
+            balancer,
+            disagreements: Mutex::default(),
+            initial_sync: Mutex::new(InitialSync::new(context.looks, Instant::now())),
+            is_complete: AtomicBool::new(false),
+            context,
+        };
+        cluster_state.inform(&cluster_state.roster());
+        Arc::new(cluster_state)
+    }
+
+    /// Keeps up with discovery until it ends.
+    pub async fn follow(self: Arc<Self>, mut views: watch::Receiver<Arc<ClusterView>>) -> &'static str {
+        loop {
+            self.take(Arc::clone(&views.borrow_and_update()));
+            loop {
+                tokio::select! {
+                    changed = views.changed() => match changed {
+                        Ok(()) => break,
+                        Err(_) => return "discovery",
+                    },
+                    () = sleep(COMPARE_EVERY), if self.balancer.is_some() => self.compare(),
+                }
+            }
+        }
+    }
+
+    /// Takes over a view.
+    fn take(&self, view: Arc<ClusterView>) {
+        self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner).saw(&view, Instant::now());
+        let corrected = self.judge(&view);
+        let roster = Arc::new(roster(&view, &corrected, &self.context));
+        // The balancer first: whoever reads here that a node serves a model can send it calls.
+        self.inform(&roster);
+        self.now.store(Arc::new(Snapshot { view, corrected, roster }));
+        self.changed.send_replace(());
+    }
+
+    /// Looks whether own evidence says something else of the same view than it did.
+    fn compare(&self) {
+        let now = self.now.load();
+        if self.judge(&now.view) != now.corrected {
+            self.take(Arc::clone(&now.view));
+        }
+    }
+
+    /// Compares what gossip says of each member's state with what own calls to it came to.
+    fn judge(&self, view: &ClusterView) -> StandingOverrides {
+        let statistics = self.statistics();
+        let now = Instant::now().into_std();
+        let mut disagreements = self.disagreements.lock().unwrap_or_else(PoisonError::into_inner);
+        disagreements.retain(|node| view.members.contains_key(&node));
+        let mut corrected = StandingOverrides::new();
+        for member in view.members.values().filter(|member| member.node != view.own) {
+            let gossip = standing(member, &self.context);
+            // Calls to one that is leaving fail by its own will.
+            let own = statistics.get(&member.node).filter(|_| !member.draining);
+            let (judged, disagreement) = disagreements.judge(member.node, gossip, own, now);
+            if judged != gossip {
+                corrected.insert(member.node, judged);
+            }
+            if let Some(disagreement) = disagreement {
+                log_disagreement(member, disagreement);
+            }
+        }
+        corrected
+    }
+
+    fn inform(&self, roster: &Roster) {
+        if let Some(balancer) = &self.balancer {
+            balancer.update(roster.nodes(), Instant::now().into_std());
+        }
+    }
+
+    /// What this member's view of the cluster comes from, and what it heard goes to; `None` in tests.
+    pub fn discovery(&self) -> Option<&Discovery> {
+        self.context.discovery.as_ref()
+    }
+
+    /// How this process follows its cluster, in numbers.
+    pub fn membership(&self) -> Option<MembershipReport> {
+        let discovery = self.discovery()?;
+        let counters = discovery.counters();
+        let counts = self.disagreements.lock().unwrap_or_else(PoisonError::into_inner).counts();
+        Some(MembershipReport {
+            turn_age: discovery.last_turn(),
+            suspicion_multiplier: 1 + counters.gossip.health_level,
+            disagreements: vec![
+                ("down_and_answers", counts.down_and_answers),
+                ("alive_and_fails", counts.alive_and_fails),
+            ],
+            rejected: rejected(&counters),
+        })
+    }
+
+    /// Models and numbers; times since members were seen are those of its making.
+    pub fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.now.load().roster)
+    }
+
+    /// Whether the trust list has revoked this id, be it listed or not.
+    pub fn is_revoked(&self, node: NodeId) -> bool {
+        (self.context.revoked)(node)
+    }
+
+    /// Whether every member was heard of that there is; for good, once it is so.
+    pub fn is_complete(&self) -> bool {
+        if !self.is_complete.load(Ordering::Relaxed) {
+            let initial_sync = *self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_complete = initial_sync.is_complete(&self.now.load().view, Instant::now());
+            self.is_complete.store(is_complete, Ordering::Relaxed);
+        }
+        self.is_complete.load(Ordering::Relaxed)
+    }
+
+    /// The member list at this moment, as much of it as fits a response.
+    pub fn members(&self) -> MembersResult {
+        let now = self.now.load();
+        let mut list = roster(&now.view, &now.corrected, &self.context).members(&self.statistics());
+        shorten_members(&mut list, ANSWER_LIST_BYTES_MAX);
+        list
+    }
+
+    /// Told at every change of the roster.
+    pub fn changed(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    fn statistics(&self) -> BTreeMap<NodeId, PeerStatistics> {
+        let now = Instant::now().into_std();
+        self.balancer.as_ref().map(|balancer| balancer.statistics(now)).unwrap_or_default()
+    }
+}
+
+/// Whoever lost its id is no longer called, also before gossip has noticed that nobody talks to it any more.
+fn standing(member: &Member, context: &ClusterContext) -> Standing {
+    if (context.revoked)(member.node) { Standing::Revoked } else { member.standing }
+}
+
+fn log_disagreement(member: &Member, disagreement: Disagreement) {
+    let name = member.state.as_ref().map(|state| state.name.as_str()).unwrap_or_default();
+    let node = member.node;
+    match disagreement {
+        Disagreement::DownAndAnswers => tracing::warn!(
+            %node, name,
+            "gossip says that this node is down, but it responds to calls: it is used only if no other node \
+             can serve"
+        ),
+        Disagreement::AliveAndFails => tracing::warn!(
+            %node, name,
+            "gossip says that this node is alive, but our calls to it fail: it hangs, or the network between us is broken"
+        ),
+    }
+}
+
+/// What discovery did not take since the start, by reason.
+fn rejected(counters: &Counters) -> Vec<(&'static str, u64)> {
+    let gossip = &counters.gossip;
+    vec![
+        ("foreign_cluster_record", counters.mdns_foreign),
+        ("invalid_record", counters.mdns_invalid),
+        ("too_many_hints", counters.hints_refused),
+        ("wrong_identity", counters.dials_wrong_identity),
+        ("no_member", counters.dials_no_member),
+        ("overload", counters.dropped),
+        ("src_mismatch", gossip.src_mismatch),
+        ("foreign_cluster_packet", gossip.foreign_cluster),
+        ("misdirected_packet", gossip.misdirected),
+        ("malformed_packet", gossip.malformed),
+        ("too_many_members", gossip.over_limit),
+        ("contested_life", gossip.renewals_refused),
+    ]
+}
+
+fn roster(view: &ClusterView, corrected: &StandingOverrides, context: &ClusterContext) -> Roster {
+    let now = Instant::now();
+    Roster::new(MembersResult {
+        cluster: view.cluster,
+        answered_by: view.own,
+        members: view
+            .members
+            .values()
+            .map(|member| {
+                let known_better = corrected.get(&member.node).copied();
+                let standing = known_better.unwrap_or_else(|| standing(member, context));
+                MemberRow { state: standing.as_str().to_owned(), ..row(member, view.own, context, now) }
+            })
+            .collect(),
+    })
+}
+
+fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> MemberRow {
+    // What gossip says of load, leaving, cordon and trust is newer than what the member said of itself over its connection.
+    let state = member.state.clone().map(|mut state| {
+        state.load = member.load;
+        state.draining = member.draining;
+        state.cordoned = member.cordoned;
+        state.trust = member.trust;
+        state
+    });
+    let seen = if member.node == own { std::time::Duration::ZERO } else { now - member.seen };
+    let announced = Destination { node: member.node, address: member.address };
+    MemberRow {
+        node: member.node,
+        name: state.as_ref().map(|state| state.name.clone()).unwrap_or_default(),
+        // Commands and clients dial this address, and those of earlier releases no other.
+        address: context.addresses.detour(announced).unwrap_or(member.address),
+        state: standing(member, context).as_str().to_owned(),
+        role: state.as_ref().map(|state| state.role),
+        member: state,
+        seen_ms_ago: u64::try_from(seen.as_millis()).unwrap_or(u64::MAX),
+        in_flight: 0,
+        p95_us: None,
+        calls: 0,
+        failures: 0,
+        clock_ahead_ms: context.skews.of(member.node),
+        double: member.double,
+        tried: context.addresses.failure(member.node).map(|dial| dial.tried).unwrap_or_default(),
+        ..MemberRow::new(member.node, member.address, member.standing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_client::{Balancing, Outcome, Wanted};
+    use lineside_wire::{
+        ClusterId, LoadReport, MemberState, ModelState,
+        testing::{member, model},
+    };
+
+    use super::*;
+
+    const PRESS: NodeId = NodeId::from_bytes([1; 16]);
+
+    fn view(standing: Standing, running: u32) -> Arc<ClusterView> {
+        let address = ([127, 0, 0, 1], 7443).into();
+        let load = LoadReport { running: 0, queued: 0, slots: 2, limit: 0, call_us: 0 };
+        let state =
+            MemberState { node: PRESS, load, ..member("press", vec![model("add", ModelState::Ready)]) };
+        let member = Member {
+            node: PRESS,
+            address,
+            standing,
+            state: Some(state),
+            load: LoadReport { running, ..load },
+            draining: false,
+            cordoned: false,
+            seen: Instant::now(),
+            epoch: 1,
+            trust: lineside_wire::TrustStamp::default(),
+            double: None,
+        };
+        let members = BTreeMap::from([(PRESS, Arc::new(member))]);
+        Arc::new(ClusterView {
+            own: NodeId::from_bytes([2; 16]),
+            cluster: ClusterId::from_bytes([9; 16]),
+            members,
+        })
+    }
+
+    fn context(skews: Arc<ClockSkews>, revoked: Option<NodeId>) -> ClusterContext {
+        let revoked = Box::new(move |node| Some(node) == revoked);
+        ClusterContext { skews, revoked, discovery: None, addresses: AddressBook::default(), looks: false }
+    }
+
+    #[test]
+    fn who_was_revoked_is_not_called_however_alive_it_is() {
+        let cluster_state =
+            ClusterState::new(view(Standing::Alive, 0), None, context(Arc::default(), Some(PRESS)));
+        assert_eq!(cluster_state.members().members[0].state, "revoked");
+        assert!(cluster_state.roster().ready().is_err() && cluster_state.roster().models().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_list_is_complete_when_nobody_more_comes_and_all_have_said_what_they_serve() {
+        let pass = |ms| tokio::time::advance(Duration::from_millis(ms));
+        let looking = || ClusterContext { looks: true, ..context(Arc::default(), None) };
+        let nobody = || {
+            Arc::new(ClusterView {
+                members: BTreeMap::new(),
+                ..ClusterView::clone(&view(Standing::Alive, 0))
+            })
+        };
+        assert!(
+            ClusterState::new(nobody(), None, context(Arc::default(), None)).is_complete(),
+            "nobody to look for"
+        );
+
+        let cluster_state = ClusterState::new(nobody(), None, looking());
+        pass(1_000).await;
+        let mut silent = ClusterView::clone(&view(Standing::Alive, 0));
+        silent.members.values_mut().for_each(|member| Arc::make_mut(member).state = None);
+        cluster_state.take(Arc::new(silent));
+        pass(5_000).await;
+        assert!(!cluster_state.is_complete(), "it has not said what it serves");
+        cluster_state.take(view(Standing::Alive, 0));
+        assert!(cluster_state.is_complete());
+        cluster_state.take(nobody());
+        assert!(cluster_state.is_complete(), "once and for good");
+
+        let alone = ClusterState::new(nobody(), None, looking());
+        assert!(!alone.is_complete());
+        pass(2_000).await;
+        assert!(alone.is_complete());
+    }
+
+    #[test]
+    fn gossip_has_the_last_word_about_load_and_life() {
+        let cluster_state = ClusterState::new(view(Standing::Down, 2), None, context(Arc::default(), None));
+        let members = cluster_state.members();
+        assert_eq!(members.members[0].state, "down");
+        assert_eq!(members.members[0].member.as_ref().map(|member| member.load.running), Some(2));
+        assert!(cluster_state.roster().ready().is_err());
+    }
+
+    #[test]
+    fn a_copied_disk_and_a_clock_that_differs_are_passed_on() {
+        let mut view = ClusterView::clone(&view(Standing::Alive, 0));
+        let copy = ([10, 0, 0, 9], 7443).into();
+        for member in view.members.values_mut() {
+            Arc::make_mut(member).double = Some(copy);
+        }
+        let skews = Arc::<ClockSkews>::default();
+        skews.met(PRESS, 61_000, 1_000);
+        let row = ClusterState::new(Arc::new(view), None, context(skews, None)).members().members.remove(0);
+        assert_eq!((row.clock_ahead_ms, row.double), (Some(60_000), Some(copy)));
+    }
+
+    #[tokio::test]
+    async fn whoever_waits_is_told_of_a_change() {
+        let cluster_state = ClusterState::new(view(Standing::Alive, 0), None, context(Arc::default(), None));
+        let mut changed = cluster_state.changed();
+        let (sender, views) = watch::channel(view(Standing::Alive, 0));
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(Arc::clone(&cluster_state).follow(views));
+        sender.send_replace(view(Standing::Left, 0));
+        while cluster_state.members().members[0].state != "left" {
+            changed.changed().await.expect("the roster is there");
+        }
+    }
+
+    fn balancer() -> Arc<Balancer> {
+        let now = Instant::now().into_std();
+        Arc::new(Balancer::new(Balancing::default(), &mut rand::rng(), now))
+    }
+
+    fn answers(balancer: &Balancer) {
+        let add = "add".parse().expect("a name");
+        let now = || Instant::now().into_std();
+        let lease = balancer.lease(Wanted::Model(&add, None), &[], now()).expect("it serves");
+        balancer.report(lease, Outcome::Answered { load: None, took: Duration::from_millis(1) }, now());
+    }
+
+    #[tokio::test]
+    async fn a_node_that_answers_is_used_although_gossip_has_it_for_dead_until_it_no_longer_answers() {
+        let balancer = balancer();
+        let context = context(Arc::default(), None);
+        let cluster_state = ClusterState::new(view(Standing::Alive, 0), Some(Arc::clone(&balancer)), context);
+        let (sender, views) = watch::channel(view(Standing::Alive, 0));
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(Arc::clone(&cluster_state).follow(views));
+        let mut changed = cluster_state.changed();
+        answers(&balancer);
+        sender.send_replace(view(Standing::Down, 0));
+        while cluster_state.members().members[0].state == "alive" {
+            changed.changed().await.expect("the roster is there");
+        }
+        // On a machine that stood still for two seconds just now it is down at once.
+        if cluster_state.members().members[0].state == "suspect" {
+            assert_eq!(cluster_state.roster().nodes()[0].standing, Standing::Suspect);
+            assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
+        }
+        while cluster_state.members().members[0].state != "down" {
+            changed.changed().await.expect("the roster is there");
+        }
+        assert!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers <= 1);
+    }
+
+    #[test]
+    fn a_member_that_never_said_hello_is_no_candidate_however_alive_gossip_has_it() {
+        let mut view = ClusterView::clone(&view(Standing::Alive, 0));
+        for member in view.members.values_mut() {
+            Arc::make_mut(member).state = None;
+        }
+        let balancer = balancer();
+        let context = context(Arc::default(), None);
+        let cluster_state = ClusterState::new(Arc::new(view), Some(Arc::clone(&balancer)), context);
+        assert_eq!(cluster_state.members().members[0].state, "alive");
+        assert!(cluster_state.roster().nodes().is_empty() && cluster_state.roster().models().is_empty());
+        assert!(cluster_state.roster().ready().is_err() && balancer.candidates().is_empty());
+    }
+}

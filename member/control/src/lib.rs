@@ -1,0 +1,25 @@
+//! The control plane of a member: what it knows of its cluster, and the services that change it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`cluster`] | The member list, addresses, clocks and this member's own state |
+//! | [`authority`] | The CA, trust lists, renewals and the HTTPS certificate |
+//! | [`models`] | Pushes, and the replicas of models |
+//! | [`pushed_settings`] | Revisions of the settings |
+//! | [`replication`] | The servers that keep replicas of jobs |
+//! | [`cordon`] | Cordon and drain |
+//!
+//! **Invariant:** a request reads only snapshots here, so this crate is optimised for size.
+
+#![expect(missing_docs, reason = "items are public for the member's other crates only")]
+
+pub mod authority;
+pub mod cluster;
+pub mod cordon;
+pub mod data_dir;
+pub mod error;
+pub mod models;
+pub mod pushed_settings;
+pub mod reload_signal;
+pub mod replication;
+pub mod roles;

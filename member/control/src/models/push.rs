@@ -1,0 +1,180 @@
+//! Brings a version into the cluster from outside, by way of a member that shares its models.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use lineside_client::Standing;
+use lineside_disk::FileWorker;
+use lineside_distribution::{Manifest, read_piece};
+use lineside_mesh::{CallFailure, Destination, Mesh, Outbound, Reply};
+use lineside_wire::{
+    Empty, Fault, FaultCode, MemberRow, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES,
+    PayloadBuilder, PieceParams, decode_part, method,
+};
+use serde::Serialize;
+use tokio::time::timeout;
+
+/// Longest wait for a response: a member's disk may be slow.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// Longest wait for an offer with a validation run, in which the member loads the model.
+const VALIDATED_WITHIN: Duration = Duration::from_secs(600);
+
+/// Pieces that are on their way at once.
+const SENT_AT_ONCE: usize = 3;
+
+/// Why a version is not in the cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum PushError {
+    /// The member does not take it.
+    #[error("{}", .0.message)]
+    Refused(Fault),
+    /// The member does not answer. What it has stays there for a while: the next push sends the rest.
+    #[error("the member does not respond: {0}")]
+    Lost(String),
+    /// A file cannot be read.
+    #[error("{0}")]
+    File(String),
+}
+
+/// What is brought in.
+#[derive(Clone, Debug)]
+pub struct Push {
+    /// The model's name.
+    pub name: ModelName,
+    /// Which version it becomes; `None` is the next one.
+    pub version: Option<ModelVersion>,
+    /// For whom, where that is not who calls.
+    pub by: Option<String>,
+    /// Its files, and where they lie here.
+    pub manifest: Arc<Manifest>,
+    /// By the paths of the manifest.
+    pub files: Arc<BTreeMap<String, PathBuf>>,
+    /// Whether the member rejects a version that does not load, or that loses a task of the one before.
+    pub validate: bool,
+}
+
+/// The members that take pushes and other commands on models, in the order in which to ask them.
+///
+/// The order is the same for every caller, so that pushes at the same time meet on one member, which numbers them.
+#[must_use]
+pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
+    let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+    let mut sharing: Vec<_> = alive
+        .filter_map(|row| {
+            Some((row.member.as_ref().filter(|member| !member.draining)?.shared.as_ref()?, row))
+        })
+        .collect();
+    // Members of earlier releases come last: they neither validate nor record a change.
+    sharing.sort_by_key(|(shared, row)| (shared.desired.is_none(), &row.name, row.node));
+    sharing.into_iter().map(|(_, row)| row).collect()
+}
+
+impl Push {
+    /// Those of [`push_targets`] that can take this version. A member of an earlier release would store a pipeline or a
+    /// WebAssembly model, and neither load it nor pass it on.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn targets<'a>(&self, rows: &'a [MemberRow]) -> Result<Vec<&'a MemberRow>, PushError> {
+        let has_graph = self.manifest.document().has_graph();
+        let is_upgraded = |row: &MemberRow| {
+            row.member.as_ref().and_then(|member| member.shared.as_ref()?.desired).is_some()
+        };
+        let mut targets = push_targets(rows);
+        targets.retain(|row| has_graph || is_upgraded(row));
+        if targets.is_empty() {
+            let text =
+                "no running member with model distribution (node.share) has a release that can load it";
+            return Err(PushError::Refused(Fault::new(FaultCode::ModelUnavailable, text)));
+        }
+        Ok(targets)
+    }
+
+    /// Sends to a member what the cluster lacks of it. `sent` is told of bytes that have arrived.
+    ///
+    /// # Errors
+    /// See [`PushError`]; the cluster is as it was.
+    pub async fn send(
+        &self,
+        mesh: &Mesh,
+        to: Destination,
+        mut sent: impl FnMut(u64),
+    ) -> Result<OfferResult, PushError> {
+        let mut offered = self.offer(mesh, to, self.version).await?;
+        let missing = std::mem::take(&mut offered.missing);
+        if missing.is_empty() {
+            return Ok(offered);
+        }
+        let lacks: u64 = missing.iter().map(|(_, count)| u64::from(*count)).sum();
+        sent(self.manifest.bytes().saturating_sub(lacks.saturating_mul(u64::from(PIECE_BYTES))));
+        let files = FileWorker::default();
+        let mut pieces = missing.into_iter().flat_map(|(first, count)| first..first.saturating_add(count));
+        let mut puts = FuturesUnordered::new();
+        loop {
+            let more = pieces.by_ref().take(SENT_AT_ONCE.saturating_sub(puts.len()));
+            more.for_each(|piece| puts.push(self.put(mesh, to, piece, &files)));
+            let Some(put) = puts.next().await else { break };
+            sent(put?);
+        }
+        drop(puts);
+        let offered = self.offer(mesh, to, Some(offered.version)).await?;
+        if offered.missing.is_empty() {
+            Ok(offered)
+        } else {
+            Err(PushError::Lost("chunks are missing there".to_owned()))
+        }
+    }
+
+    async fn offer(
+        &self,
+        mesh: &Mesh,
+        to: Destination,
+        version: Option<ModelVersion>,
+    ) -> Result<OfferResult, PushError> {
+        let mut call = Outbound::new(
+            method::MODELS_OFFER,
+            OfferParams { name: self.name.clone(), version, by: self.by.clone(), validate: self.validate },
+        );
+        call.payload.push(self.manifest.document().to_payload());
+        let reply = ask(mesh, to, call, if self.validate { VALIDATED_WITHIN } else { ANSWER_WITHIN }).await?;
+        decode_part(&reply.result).map_err(PushError::Refused)
+    }
+
+    async fn put(
+        &self,
+        mesh: &Mesh,
+        to: Destination,
+        piece: u32,
+        files: &FileWorker,
+    ) -> Result<u64, PushError> {
+        let (manifest, places) = (Arc::clone(&self.manifest), Arc::clone(&self.files));
+        let read = move || {
+            let place = |path: &str| places.get(path).cloned().unwrap_or_default();
+            read_piece(&manifest, piece, place).map_err(|error| error.to_string())
+        };
+        let bytes = files.run(read).await.map_err(|error| PushError::File(error.to_string()))?;
+        let length = bytes.len() as u64;
+        let params = PieceParams { manifest: self.manifest.hash(), piece };
+        let mut payload = PayloadBuilder::new();
+        payload.push(bytes.into());
+        let call = Outbound { payload, ..Outbound::new(method::MODELS_PUT, params) };
+        let reply = ask(mesh, to, call, ANSWER_WITHIN).await?;
+        decode_part::<Empty>(&reply.result).map_err(PushError::Refused)?;
+        Ok(length)
+    }
+}
+
+async fn ask<P: Serialize>(
+    mesh: &Mesh,
+    to: Destination,
+    call: Outbound<P>,
+    within: Duration,
+) -> Result<Reply, PushError> {
+    match timeout(within, mesh.call(to, call)).await {
+        Ok(Ok(reply)) => Ok(reply),
+        Ok(Err(CallFailure::Fault { fault, .. })) => Err(PushError::Refused(fault)),
+        Ok(Err(lost)) => Err(PushError::Lost(lost.to_string())),
+        Err(_) => Err(PushError::Lost(format!("no progress for {within:?}"))),
+    }
+}

@@ -1,0 +1,463 @@
+//! Gives away the files of models, piece by piece, to members that lack them.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use bytes::Bytes;
+use lineside_disk::FileWorker;
+use lineside_distribution::{
+    DesiredState, Manifest, Pace, PartialCopy, StoreError, is_inheritable, read_piece,
+};
+use lineside_mesh::{Incoming, NotSent, Responder, Served};
+use lineside_node::{Capabilities, Node, yield_to_the_network};
+use lineside_wire::{
+    ContentHash, Empty, Fault, FaultCode, HeldPieces, ManifestParams, ModelManifest, ModelName, ModelVersion,
+    OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
+    RollbackResult, decode_part, method,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, sleep_until},
+};
+
+/// Requests of people that wait: each takes milliseconds.
+const REQUESTS_MAX: usize = 16;
+
+/// A piece goes in parts of this length, spread over its time: sent at once, it would hold up all calls for milliseconds.
+const PART_BYTES: usize = 64 << 10;
+
+/// Longest wait of a piece for its turn. Whoever would wait longer does better to ask another member.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long a version that is being brought in is kept without another piece of it.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
+
+/// A version that can be given away: its manifest, and where its files lie.
+#[derive(Clone, Debug)]
+pub struct VersionSource {
+    pub manifest: Arc<Manifest>,
+    pub files: Arc<BTreeMap<String, PathBuf>>,
+}
+
+/// A version that is being fetched: what is here of it can be given away, too.
+#[derive(Debug)]
+pub struct Fetching {
+    pub partial: PartialCopy,
+    here: Mutex<Vec<bool>>,
+    /// When the last piece came.
+    moved: Mutex<Instant>,
+}
+
+impl Fetching {
+    pub(crate) fn new(partial: PartialCopy, here: Vec<bool>) -> Arc<Self> {
+        Arc::new(Self { partial, here: Mutex::new(here), moved: Mutex::new(Instant::now()) })
+    }
+
+    fn here(&self) -> MutexGuard<'_, Vec<bool>> {
+        self.here.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that a piece is written.
+    pub(crate) fn arrived(&self, piece: u32) {
+        if let Some(here) = self.here().get_mut(piece as usize) {
+            *here = true;
+        }
+        *self.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Whether nothing has come for so long that whoever brings it in has gone.
+    pub(crate) fn is_given_up(&self) -> bool {
+        GIVEN_UP_AFTER < self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    }
+
+    fn has(&self, piece: u32) -> bool {
+        self.here().get(piece as usize).copied().unwrap_or_default()
+    }
+
+    /// The pieces that are here, as ranges.
+    fn held(&self) -> HeldPieces {
+        HeldPieces { ranges: self.ranges(true) }
+    }
+
+    /// Those that are missing.
+    pub(crate) fn missing(&self) -> Vec<(u32, u32)> {
+        self.ranges(false)
+    }
+
+    fn ranges(&self, wanted: bool) -> Vec<(u32, u32)> {
+        let mut ranges: Vec<(u32, u32)> = Vec::new();
+        for (piece, _) in (0..).zip(self.here().iter()).filter(|(_, here)| **here == wanted) {
+            match ranges.last_mut() {
+                Some((first, count)) if *first + *count == piece => *count += 1,
+                Some(_) | None => ranges.push((piece, 1)),
+            }
+        }
+        ranges
+    }
+}
+
+/// Something that a person wants of the cluster's models. The catalog decides.
+pub enum Request {
+    Offer { params: OfferParams, manifest: ModelManifest, by: String, answer: Answer<Offered> },
+    Remove { params: RemoveParams, by: String, answer: Answer<RemoveResult> },
+    Rollback { params: RollbackParams, by: String, answer: Answer<RollbackResult> },
+}
+
+/// The params of `models.rollback`, with the caller for whom a gateway asks.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct RollbackOrder {
+    pub name: ModelName,
+    pub to: Option<ModelVersion>,
+    pub by: Option<String>,
+}
+
+/// The catalog's response to an offer.
+pub enum Offered {
+    /// Pieces are missing, or the version is in the cluster.
+    Result(OfferResult),
+    /// All pieces are here. Before the version enters the cluster it must load, and have these capabilities of an earlier one.
+    Unvalidated(Arc<Fetching>, Option<(ModelVersion, Capabilities)>),
+}
+
+impl Request {
+    /// The model that it is about.
+    pub const fn name(&self) -> &ModelName {
+        match self {
+            Self::Offer { params, .. } => &params.name,
+            Self::Remove { params, .. } => &params.name,
+            Self::Rollback { params, .. } => &params.name,
+        }
+    }
+}
+
+pub(super) type Answer<T> = oneshot::Sender<Result<T, Fault>>;
+
+/// Answers the calls by which models are copied, brought in and removed.
+pub struct PieceServer {
+    node: Node,
+    requests: mpsc::Sender<Request>,
+    /// Versions that are being brought in.
+    offered: Mutex<BTreeMap<ContentHash, Arc<Fetching>>>,
+    sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
+    desired: ArcSwap<DesiredState>,
+    fetching: ArcSwapOption<Fetching>,
+    uploads: Mutex<Pace>,
+    downloads: Mutex<Pace>,
+    files: FileWorker,
+}
+
+impl PieceServer {
+    /// Gives and takes so many bytes a second at most, and fewer while the node has calls; 0 does not limit it.
+    pub fn new(node: Node, bytes_per_second: u64) -> (Arc<Self>, mpsc::Receiver<Request>) {
+        let (requests, to_do) = mpsc::channel(REQUESTS_MAX);
+        let pace = || Mutex::new(Pace::new(bytes_per_second, Instant::now()));
+        let server = Self {
+            node,
+            requests,
+            offered: Mutex::default(),
+            sources: ArcSwap::default(),
+            desired: ArcSwap::default(),
+            fetching: ArcSwapOption::default(),
+            uploads: pace(),
+            downloads: pace(),
+            files: FileWorker::default(),
+        };
+        (Arc::new(server), to_do)
+    }
+
+    /// Sets what the other members can fetch: the versions here, and the desired state where it has changed.
+    pub fn publish(&self, sources: BTreeMap<ContentHash, VersionSource>, desired: Option<Arc<DesiredState>>) {
+        self.sources.store(Arc::new(sources));
+        if let Some(desired) = desired {
+            self.desired.store(desired);
+        }
+    }
+
+    pub(crate) fn set_fetching(&self, fetching: Option<Arc<Fetching>>) {
+        self.fetching.store(fetching);
+    }
+
+    /// The versions that are being brought in.
+    pub(crate) fn offered(&self) -> MutexGuard<'_, BTreeMap<ContentHash, Arc<Fetching>>> {
+        self.offered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How long to wait before so many bytes are asked for.
+    pub(crate) fn download_wait(&self, bytes: usize) -> Duration {
+        self.turn(&self.downloads, bytes, Duration::MAX).map(|turn| turn.wait).unwrap_or_default()
+    }
+
+    /// When so many bytes may go; the wait is an error where it is longer than `most`.
+    fn turn(&self, pace: &Mutex<Pace>, bytes: usize, most: Duration) -> Result<Turn, Duration> {
+        let load = self.node.load();
+        let calls = self.node.usage().iter().map(|model| model.calls).sum();
+        let mut pace = pace.lock().unwrap_or_else(PoisonError::into_inner);
+        pace.saw(load.running, load.slots, calls);
+        let now = Instant::now();
+        let wait = pace.take_within(bytes, now, most)?;
+        Ok(Turn { wait, lasts: pace.busy_for(now).saturating_sub(wait) })
+    }
+
+    pub fn serve(self: &Arc<Self>, call: Incoming) -> Served {
+        match call.method.as_str() {
+            method::MODELS_MANIFEST => {
+                let manifest = self.manifest(&call);
+                respond(
+                    call.reply,
+                    manifest.as_ref().map(|manifest| manifest.document()).map_err(Fault::clone),
+                );
+            }
+            method::MODELS_PIECES => {
+                let held = self.held(&call);
+                respond(call.reply, held);
+            }
+            method::MODELS_DESIRED => {
+                respond(
+                    call.reply,
+                    decode_part(&call.params).map(|params| self.desired.load().page(&params)),
+                );
+            }
+            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call))),
+        }
+        Served::Done
+    }
+
+    async fn serve_later(self: Arc<Self>, call: Incoming) {
+        let Incoming { method, params, payload, peer, reply, .. } = call;
+        let by = format!("{} {} ({})", peer.role, peer.name, peer.node);
+        match method.as_str() {
+            method::MODELS_OFFER => {
+                let offer = async { self.offer(decode_part(&params)?, &payload, by).await };
+                respond(reply, offer.await);
+            }
+            method::MODELS_REMOVE => {
+                let remove = async {
+                    let params = decode_part(&params)?;
+                    self.ask(|answer| Request::Remove { params, by, answer }).await
+                };
+                respond(reply, remove.await);
+            }
+            method::MODELS_ROLLBACK => {
+                let rollback = async {
+                    let RollbackOrder { name, to, by: caller } = decode_part(&params)?;
+                    let params = RollbackParams { name, to };
+                    // The peer comes first, so that it cannot hide behind a long name.
+                    let by =
+                        caller.map_or_else(|| by.clone(), |caller| format!("{} for {caller}", peer.name));
+                    self.ask(|answer| Request::Rollback { params, by, answer }).await
+                };
+                respond(reply, rollback.await);
+            }
+            method::MODELS_PUT => {
+                let put = async { self.put(decode_part(&params)?, payload).await };
+                respond(reply, put.await.map(|()| Empty {}));
+            }
+            _ => match async { self.piece(decode_part(&params)?, peer.role).await }.await {
+                Ok((bytes, lasts)) => send_slowly(bytes, lasts, reply).await,
+                Err(fault) => reply.fail(&fault, None),
+            },
+        }
+    }
+
+    /// Hands a command to the catalog, and waits for its response.
+    async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Fault> {
+        let (answer, answered) = oneshot::channel();
+        self.requests.try_send(request(answer)).map_err(|_| {
+            let text = "this member is at its limit of concurrent model distribution requests";
+            Fault::new(FaultCode::Busy, text).retry_after_ms(1_000)
+        })?;
+        answered.await.unwrap_or_else(|_| Err(leaving()))
+    }
+
+    /// Validates outside the catalog, which must go on meanwhile: a large model takes minutes to load.
+    async fn offer(&self, mut params: OfferParams, payload: &[u8], by: String) -> Result<OfferResult, Fault> {
+        let manifest = ModelManifest::from_payload(payload)?;
+        loop {
+            let request = |answer| Request::Offer {
+                params: params.clone(),
+                manifest: manifest.clone(),
+                by: by.clone(),
+                answer,
+            };
+            match self.ask(request).await? {
+                Offered::Result(result) => return Ok(result),
+                Offered::Unvalidated(offered, before) => self.validate(&offered.partial, before).await?,
+            }
+            params.validate = false;
+        }
+    }
+
+    async fn validate(
+        &self,
+        partial: &PartialCopy,
+        before: Option<(ModelVersion, Capabilities)>,
+    ) -> Result<(), Fault> {
+        let name = &partial.copy.name;
+        let loaded =
+            self.node.validate(partial.repository().to_owned(), name.clone(), partial.copy.version).await?;
+        let misfit = loaded.as_ref().ok().and_then(Capabilities::misfit).map(str::to_owned);
+        let why = match (loaded, before) {
+            _ if misfit.is_some() => misfit.clone().unwrap_or_default(),
+            (Err(reason), _) => format!("it does not load: {reason}"),
+            (Ok(new), Some((version, old))) => {
+                let Some(lost) = new.lost_since(&old) else { return Ok(()) };
+                let cause = new.rejection().map(|cause| format!(" ({cause})")).unwrap_or_default();
+                format!("it would lose the task {lost}, which version {version} has{cause}")
+            }
+            (Ok(_), None) => return Ok(()),
+        };
+        // Its number is free for the next push.
+        self.offered().remove(&partial.copy.manifest);
+        let remedy = if misfit.is_some() {
+            "Pin the serving version in that pipeline first (docs/reference/pipelines.md#changing-a-label)"
+        } else if partial.manifest.document().has_graph() {
+            "Push its whole folder, or a directory with a model.toml that fits it"
+        } else {
+            "Correct it"
+        };
+        let partial = partial.clone();
+        drop(super::on_thread(move || partial.abandon()).await);
+        let text = format!("{why}. {remedy}, or push it all the same with --force (by HTTP: ?force=true)");
+        Err(Fault::new(FaultCode::InvalidRequest, text))
+    }
+
+    /// Writes a piece of what is being brought in.
+    async fn put(&self, PieceParams { manifest, piece }: PieceParams, bytes: Bytes) -> Result<(), Fault> {
+        let offered = self.offered().get(&manifest).cloned();
+        let offered = offered.ok_or_else(|| {
+            Fault::new(
+                FaultCode::InvalidRequest,
+                "nothing with that content was offered; begin with models.offer",
+            )
+        })?;
+        let partial = offered.partial.clone();
+        let write = move || {
+            yield_to_the_network();
+            Ok(partial.write(piece, &bytes))
+        };
+        let written = self.files.run(write).await;
+        match written {
+            Ok(Ok(())) => {
+                offered.arrived(piece);
+                Ok(())
+            }
+            Ok(Err(error @ StoreError::WrongBytes)) => {
+                Err(Fault::new(FaultCode::InvalidParams, error.to_string()))
+            }
+            Ok(Err(error)) => Err(Fault::new(FaultCode::LimitExceeded, error.to_string())),
+            Err(error) => Err(Fault::new(FaultCode::Busy, error.to_string())),
+        }
+    }
+
+    fn fetching(&self, manifest: ContentHash) -> Option<Arc<Fetching>> {
+        self.fetching.load_full().filter(|fetching| fetching.partial.manifest.hash() == manifest)
+    }
+
+    fn manifest(&self, call: &Incoming) -> Result<Arc<Manifest>, Fault> {
+        let ManifestParams { manifest } = decode_part(&call.params)?;
+        let whole = self.sources.load().get(&manifest).map(|source| Arc::clone(&source.manifest));
+        let partial = || self.fetching(manifest).map(|fetching| Arc::clone(&fetching.partial.manifest));
+        whole.or_else(partial).ok_or_else(not_here)
+    }
+
+    fn held(&self, call: &Incoming) -> Result<HeldPieces, Fault> {
+        let ManifestParams { manifest } = decode_part(&call.params)?;
+        let whole = self.sources.load().get(&manifest).map(|source| source.manifest.pieces());
+        match whole {
+            Some(count) => Ok(HeldPieces { ranges: vec![(0, count)] }),
+            None => self.fetching(manifest).map(|fetching| fetching.held()).ok_or_else(not_here),
+        }
+    }
+
+    /// A piece, and how long it is to take on its way.
+    async fn piece(
+        &self,
+        PieceParams { manifest, piece }: PieceParams,
+        role: Role,
+    ) -> Result<(Bytes, Duration), Fault> {
+        let source = self.sources.load().get(&manifest).cloned();
+        let partial = self.fetching(manifest).filter(|fetching| source.is_none() && fetching.has(piece));
+        let known = match (&source, &partial) {
+            (Some(source), _) => Arc::clone(&source.manifest),
+            (None, Some(fetching)) => Arc::clone(&fetching.partial.manifest),
+            (None, None) => return Err(not_here()),
+        };
+        let (bytes, path) = known.piece(piece).map(|piece| (piece.bytes, piece.path)).ok_or_else(not_here)?;
+        // A gateway needs what a push by HTTP inherits. Weights are for those that run them.
+        if role == Role::Gateway && !is_inheritable(path) {
+            return Err(Fault::new(
+                FaultCode::PermissionDenied,
+                "a gateway gets settings, labels and tokenizers only",
+            ));
+        }
+        let turn = self.turn(&self.uploads, bytes, WAIT_MAX).map_err(|wait| {
+            let text = "this member is at its limit of concurrent model downloads; ask another one";
+            let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+            Fault::new(FaultCode::Busy, text).retry_after_ms(ms)
+        })?;
+        sleep(turn.wait).await;
+        let read = move || {
+            yield_to_the_network();
+            let place = |path: &str| {
+                let source = source.as_ref();
+                source.and_then(|source| source.files.get(path)).cloned().unwrap_or_default()
+            };
+            let read = match &partial {
+                Some(fetching) => fetching.partial.read(piece),
+                None => read_piece(&known, piece, place),
+            };
+            read.map_err(|error| error.to_string())
+        };
+        match self.files.run(read).await {
+            Ok(bytes) => Ok((bytes.into(), turn.lasts)),
+            // Deleted a moment ago, most likely: others have it.
+            Err(error) => {
+                tracing::debug!(%manifest, piece, %error, "a piece of a model cannot be read");
+                Err(not_here())
+            }
+        }
+    }
+}
+
+/// When some bytes may go, and how long they are to take.
+struct Turn {
+    wait: Duration,
+    lasts: Duration,
+}
+
+/// Sends a piece as a streamed result, whose parts are spread over so long.
+async fn send_slowly(piece: Bytes, lasts: Duration, mut reply: Responder) {
+    let begun = Instant::now();
+    for at in (0..piece.len()).step_by(PART_BYTES) {
+        sleep_until(begun + lasts.mul_f64(at as f64 / piece.len() as f64)).await;
+        let mut payload = PayloadBuilder::new();
+        payload.push(piece.slice(at..piece.len().min(at + PART_BYTES)));
+        match reply.item(&Empty {}, payload).await {
+            Ok(()) => {}
+            Err(NotSent::Gone) => return,
+            Err(NotSent::TooLong(fault)) => return reply.fail(&fault, None),
+        }
+    }
+    reply.answer(&Empty {}, None, PayloadBuilder::new());
+}
+
+fn respond<T: Serialize>(reply: Responder, outcome: Result<T, Fault>) {
+    match outcome {
+        Ok(result) => reply.answer(&result, None, PayloadBuilder::new()),
+        Err(fault) => reply.fail(&fault, None),
+    }
+}
+
+fn leaving() -> Fault {
+    Fault::new(FaultCode::Draining, "this member is leaving; ask another one")
+}
+
+fn not_here() -> Fault {
+    Fault::new(FaultCode::ModelNotFound, "this member does not have that content")
+}

@@ -1,0 +1,110 @@
+//! Signed models: what the authority signs of them, and where its signature lies.
+//!
+//! The signature is a file beside the model's: `weld/2/model.onnx.signature`, `press.onnx.signature`. So it travels with
+//! the version, whoever copies it. It is of the name and of all files, also settings and labels, which decide what an
+//! answer means.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
+
+use lineside_certs::{Credentials, Identity};
+use lineside_distribution::Manifest;
+use lineside_node::LoadCheck;
+use lineside_wire::{ContentHash, ModelName};
+
+/// Behind the name of a model's file.
+const ENDING: &str = ".onnx.signature";
+
+/// Longest file that is read as a signature, in bytes.
+const BYTES_MAX: u64 = 1024;
+
+/// The file that the signature of a model's file is written to.
+#[must_use]
+pub fn signature_path(model: &Path) -> PathBuf {
+    model.with_extension(&ENDING[1..])
+}
+
+/// The file for the signature of a model's file together with the files that it inherits when it is pushed.
+#[must_use]
+pub fn inherited_signature_path(model: &Path) -> PathBuf {
+    model.with_extension(format!("inherited{ENDING}"))
+}
+
+/// What a signature is of: the hash of all files of a version but signatures. Blocks, as it reads them.
+///
+/// # Errors
+/// A file cannot be read, or they are too many.
+pub fn signed_contents(files: &BTreeMap<String, PathBuf>) -> io::Result<ContentHash> {
+    let signed = files.iter().filter(|(path, _)| !path.ends_with(ENDING));
+    let signed = signed.map(|(path, file)| (path.clone(), file.clone())).collect();
+    Ok(Manifest::of_files(&signed)?.hash())
+}
+
+/// Lets only those versions be loaded that the authority has signed.
+pub fn only_signed(credentials: Credentials) -> LoadCheck {
+    LoadCheck::new(move |name, files| check(name, files, &credentials.identity()))
+}
+
+/// Has rejected versions checked again whenever this member trusts somebody else: one that was off while the authority's key
+/// changed knows the new one only some time after its start. Until it is aborted.
+pub async fn follow_trust(check: LoadCheck, credentials: Credentials) -> &'static str {
+    let mut changes = credentials.changes();
+    loop {
+        check.repeat();
+        if changes.changed().await.is_err() {
+            return "the identity";
+        }
+    }
+}
+
+fn check(name: &ModelName, files: &BTreeMap<String, PathBuf>, identity: &Identity) -> Result<(), String> {
+    let contents = signed_contents(files).map_err(|error| format!("its files cannot be read: {error}"))?;
+    let signatures = files.iter().filter(|(path, _)| path.ends_with(ENDING));
+    let mut signatures =
+        signatures.filter_map(|(_, file)| lineside_certs::disk::read(file, BYTES_MAX).ok()?);
+    if signatures.any(|signature| identity.trust().has_signed_model(name, contents, &signature)) {
+        return Ok(());
+    }
+    Err(format!(
+        "the CA has not signed {name} with these files, and this node serves only signed models \
+         (node.signed_only): `lineside models sign` does it on the CA host"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use lineside_certs::{AUTHORITY_DIRECTORY, Authority};
+    use lineside_wire::{Role, wall_clock};
+
+    use super::*;
+
+    #[test]
+    fn a_signed_model_may_be_loaded_until_a_file_or_its_name_is_another() {
+        let home = tempfile::tempdir().expect("a directory");
+        let data = home.path().join("data");
+        let now = wall_clock();
+        let (identity, _) = Identity::ensure(&data, "press", Role::Node, true, now).expect("a new cluster");
+        let authority = Authority::load(&data.join(AUTHORITY_DIRECTORY)).expect("it was made with it");
+        let weld: ModelName = "weld".parse().expect("a name");
+        let model = home.path().join("model.onnx");
+        fs::write(&model, "weights").expect("writable");
+        let mut files = BTreeMap::from([("version/model.onnx".to_owned(), model.clone())]);
+        let refused = check(&weld, &files, &identity).expect_err("nobody has signed it");
+        assert!(refused.contains("models sign"), "{refused}");
+
+        let contents = signed_contents(&files).expect("readable");
+        let signature = signature_path(&model);
+        let text = authority.sign_model(&weld, contents, now).expect("its key is here");
+        fs::write(&signature, text).expect("writable");
+        files.insert("version/model.onnx.signature".to_owned(), signature);
+        assert_eq!(check(&weld, &files, &identity), Ok(()));
+        assert!(check(&"seal".parse().expect("a name"), &files, &identity).is_err());
+        fs::write(&model, "others").expect("writable");
+        assert!(check(&weld, &files, &identity).is_err());
+    }
+}

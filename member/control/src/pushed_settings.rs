@@ -1,0 +1,321 @@
+//! Pushed settings of a running member: `member.settings`, the trial after a restart, and the relay between members.
+//!
+//! `store` carries out every change, one at a time. `relay` fetches revisions from other members while this one runs, and
+//! `prefetch` does so before its gateway opens. `diagnostics` words what differs.
+
+mod diagnostics;
+pub mod relay;
+pub mod store;
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use lineside_disk::FileWorker;
+use lineside_member_config::{
+    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, changed_keys,
+};
+use lineside_mesh::{Incoming, Served};
+use lineside_wire::{
+    Fault, FaultCode, MemberState, PayloadBuilder, SettingsParams, SettingsResult, SettingsStep, decode_part,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use self::store::Effects;
+pub use self::store::SettingsStore;
+use super::cordon::{DrainSignal, may};
+use crate::reload_signal::ReloadSignal;
+
+/// How long a member that was restarted with new settings waits to hear that it is well: its models may load for minutes.
+const TRIAL: Duration = Duration::from_secs(300);
+
+/// What is each machine's own: two members with one name or address are a mistake.
+const OWN_KEYS: [&str; 6] = [
+    "member.name",
+    "member.data_dir",
+    "member.listen",
+    "member.advertise",
+    "member.secret_dirs",
+    "node.onnxruntime",
+];
+
+/// Serves `member.settings`, on whichever mesh it comes.
+#[derive(Clone)]
+pub struct SettingsRpc {
+    /// Locked on the file worker's thread alone, never on the network's.
+    store: Arc<Mutex<SettingsStore>>,
+    files: FileWorker,
+    /// Wakes the relay after a step of a push.
+    changed: Arc<Notify>,
+    reload: ReloadSignal,
+    leave: DrainSignal,
+}
+
+impl SettingsRpc {
+    pub fn new(store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
+        let store = Arc::new(Mutex::new(store));
+        Self { store, files: FileWorker::default(), changed: Arc::default(), reload, leave }
+    }
+
+    /// Serves one call, if its caller may.
+    pub fn serve(&self, call: Incoming, local: &MemberState) -> Served {
+        let params = decode_part::<SettingsParams>(&call.params).and_then(|params| match params.step {
+            // Revisions are signed, so any member may relay them.
+            SettingsStep::List => Ok(params),
+            _ => may(&call, local).map(|()| params),
+        });
+        let params = match params {
+            Ok(params) => params,
+            Err(fault) => {
+                call.reply.fail(&fault, None);
+                return Served::Done;
+            }
+        };
+        let is_change = !matches!(params.step, SettingsStep::List | SettingsStep::Renew);
+        if is_change {
+            let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
+            tracing::info!(step = ?params.step, by, "settings are pushed");
+        }
+        let own = self.clone();
+        Served::Later(Box::pin(async move {
+            let now = Instant::now();
+            match own.with_store(move |store| store.step(params, now)).await {
+                Ok(Ok(result)) => call.reply.answer(&result, None, PayloadBuilder::new()),
+                Ok(Err(reason)) => call.reply.fail(&Fault::new(FaultCode::InvalidRequest, reason), None),
+                Err(error) => {
+                    let text = format!("the settings cannot be written here: {error}");
+                    call.reply.fail(&Fault::new(FaultCode::Internal, text), None);
+                }
+            }
+            if is_change {
+                own.changed.notify_one();
+            }
+        }))
+    }
+
+    /// Runs work on the store, and signals the reload or restart that it asks for.
+    async fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SettingsStore) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let Self { store, reload, leave, .. } = self.clone();
+        let work = move || {
+            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            let result = work(&mut store);
+            // Signalled here, because the files have changed even if the caller has gone.
+            let Effects { reloads, restarts } = store.take_effects();
+            if restarts {
+                leave.restart();
+            } else if reloads {
+                reload.ring();
+            }
+            result.map_err(|error| error.to_string())
+        };
+        self.files.run(work).await.map_err(|error| error.to_string())
+    }
+
+    /// Rolls back if the settings that this process started with are not confirmed in time. Never ends.
+    pub async fn watch_trial(self) -> &'static str {
+        sleep(TRIAL).await;
+        if let Err(error) = self.with_store(SettingsStore::end_trial).await {
+            tracing::error!(error, "the old settings cannot be put back");
+        }
+        std::future::pending().await
+    }
+}
+
+/// What these settings would change here, or why they cannot be used.
+fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &str) -> SettingsResult {
+    let wrong = |invalid: InvalidConfig| SettingsResult {
+        mistakes: invalid.mistakes.iter().map(|one| format!("{}: {}", one.what(), one.why())).collect(),
+        ..SettingsResult::default()
+    };
+    let new = match source.load_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new)) {
+        Ok(new) => new,
+        Err(invalid) => return wrong(invalid),
+    };
+    let file = source.pushed().file();
+    let is_pushed = |key: &&&str| matches!(new.origin(key), Origin::File { file: of, .. } if *of == file);
+    // Behind a flag it would count one day: from the first start without that flag on.
+    let written = text.parse::<toml::Table>().unwrap_or_default();
+    let is_written = |key: &str| {
+        key.split_once('.')
+            .is_some_and(|(section, key)| written.get(section).and_then(|keys| keys.get(key)).is_some())
+    };
+    let own: Vec<_> = OWN_KEYS.iter().filter(|key| is_written(key) || is_pushed(key)).collect();
+    if !own.is_empty() {
+        let mistakes =
+            own.iter().map(|key| format!("{key} is specific to each machine: remove it")).collect();
+        return SettingsResult { mistakes, ..SettingsResult::default() };
+    }
+    let (present, stored) = source
+        .load()
+        .map_or_else(|_| (started.clone(), Vec::new()), |loaded| (loaded.config, loaded.pushed_files));
+    let mut mistakes = new.check_pushed_files(&stored, has_gateway);
+    if has_gateway {
+        // Only of upstreams that change: a file that was lost later must not block every other push.
+        mistakes.extend(new.missing_upstream_files(&present.gateway.routing.upstreams));
+    }
+    if !mistakes.is_empty() {
+        return wrong(InvalidConfig { mistakes });
+    }
+    let mut changed = ChangedKeys {
+        live: changed_keys(&present, &new.config).live,
+        later: changed_keys(started, &new.config).later,
+    };
+    let brokers = BrokerChange::between(started, &new.config);
+    if !has_gateway {
+        changed.drop_gateway_keys();
+    } else if brokers.is_empty() {
+        // The order of the tables means nothing.
+        changed.later.retain(|key| key != "brokers");
+    } else {
+        changed.later.extend(brokers.iter().map(BrokerChange::to_string));
+    }
+    SettingsResult { live: changed.live, later: changed.later, ..SettingsResult::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_member_config::Flag;
+
+    use super::*;
+
+    fn source(home: &std::path::Path) -> ConfigSource {
+        let file = home.join("own.toml");
+        let text = format!("[member]\ndata_dir = {:?}\n[gateway]\nburst = 7\n", home.display().to_string());
+        std::fs::write(&file, text).expect("writable");
+        ConfigSource { file: Some(file), flags: Vec::new() }
+    }
+
+    #[test]
+    fn a_push_says_what_it_changes_at_once_and_what_with_a_restart() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        let text = "[gateway]\nburst = 9\nshards = 2\n[log]\nlevel = \"debug\"\n";
+        let result = compare(&source, &started, true, text);
+        assert_eq!(
+            (result.live, result.later),
+            (vec!["gateway.burst".to_owned(), "log.level".to_owned()], vec!["gateway.shards".to_owned()])
+        );
+        assert_eq!(compare(&source, &started, false, text).live, ["log.level"]);
+        source.pushed().replace(text.as_bytes()).expect("writable");
+        assert_eq!(source.load().expect("good").config.gateway.burst, 9, "it counts before the own file");
+        // The same once more: only the restart is left to do.
+        let again = compare(&source, &started, true, text);
+        assert_eq!((again.live.len(), again.later.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_push_names_the_brokers_that_it_starts_and_stops() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let folder = |name: &str| {
+            format!("[[brokers]]\nname = \"{name}\"\nkind = \"folder\"\nurl = \"/{name}\"\nmodel = \"add\"\n")
+        };
+        let started = source.load_with(folder("old").as_bytes()).expect("good").config;
+        let later = compare(&source, &started, true, &folder("new")).later;
+        assert_eq!(later, ["brokers", "stops old", "starts new"]);
+        assert_eq!(BrokerChange::parse(&later[1]), Some(BrokerChange::Stops("old".to_owned())));
+        assert!(compare(&source, &started, false, &folder("new")).later.is_empty(), "a node has no brokers");
+    }
+
+    #[test]
+    fn pushed_routes_need_their_upstream_and_its_key_on_gateways_only() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        let route = "routes = [{ model = 'add', targets = [{ upstream = 'hq', when = ['full'] }] }]\n";
+        let both = format!(
+            "{route}upstreams = [{{ name = 'hq', urls = 'http://hq.test', protocol = 'oip', key_file = 'hq.key' }}]"
+        );
+        for (text, why) in [(route, "unknown upstream"), (&both, "secrets/hq.key")] {
+            let result = compare(&source, &started, true, text);
+            assert!(result.mistakes.len() == 1 && result.mistakes[0].contains(why), "{result:?}");
+            assert_eq!(compare(&source, &started, false, text), SettingsResult::default());
+        }
+        std::fs::create_dir(home.path().join("secrets")).expect("writable");
+        std::fs::write(home.path().join("secrets/hq.key"), "key").expect("writable");
+        let result = compare(&source, &started, true, &both);
+        assert!(result.live == ["upstreams.hq", "routes.add"] && result.later.is_empty(), "{result:?}");
+    }
+
+    #[test]
+    fn a_push_names_only_allowed_files_and_stored_settings_keep_theirs() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        let outside = home.path().join("other/password");
+        for directory in ["other", "secrets"] {
+            std::fs::create_dir(home.path().join(directory)).expect("writable");
+            std::fs::write(home.path().join(directory).join("password"), "word").expect("writable");
+        }
+        std::os::unix::fs::symlink(&outside, home.path().join("secrets/link")).expect("writable");
+        let broker = "[[brokers]]\nname = 'b'\nkind = 'mqtt'\nurl = 'mqtts://u@HOST'\nmodel = 'add'\n";
+        let settings = [
+            format!("{broker}password_file = 'FILE'"),
+            format!("{broker}ca_file = 'FILE'"),
+            "[gateway]\ntraces = 'http://HOST'\ntraces_headers_file = 'FILE'".to_owned(),
+            "[jobs]\nnats = ['tls://u@HOST']\nnats_password_file = 'FILE'".to_owned(),
+        ];
+        let outside = outside.to_str().expect("text");
+        let text =
+            |settings: &str, host: &str, file: &str| settings.replace("HOST", host).replace("FILE", file);
+        let mistakes = |text: &str| compare(&source, &started, true, text).mistakes.join("; ");
+        for settings in &settings {
+            assert_eq!(mistakes(&text(settings, "a.test", "password")), "");
+            assert!(mistakes(&text(settings, "a.test", "absent")).contains("needs the file"), "{settings}");
+            // `Cargo.toml` is in the working directory.
+            for file in [outside, "../other/password", "link", "Cargo.toml"] {
+                assert!(mistakes(&text(settings, "a.test", file)).contains("may name only files"), "{file}");
+            }
+            let stored = text(settings, "a.test", outside);
+            source.pushed().replace(stored.as_bytes()).expect("writable");
+            let files = source.load().expect("it keeps working").pushed_files;
+            assert!(files[0].is_outside && files[0].file.path.to_str() == Some(outside), "{files:?}");
+            assert_eq!(mistakes(&format!("{stored}\n[log]\nlevel = 'debug'")), "");
+            assert!(
+                mistakes(&text(settings, "b.test", outside)).contains("may name only files"),
+                "{settings}"
+            );
+            source.pushed().replace(b"").expect("writable");
+        }
+        let allowed = home.path().join("other").display().to_string();
+        assert!(
+            mistakes(&format!("member.secret_dirs = ['{allowed}']")).contains("specific to each machine")
+        );
+        let flag = Flag { key: "member.secret_dirs", flag: "--test", value: allowed };
+        let source = ConfigSource { flags: vec![flag], ..source.clone() };
+        for settings in &settings {
+            let mistakes =
+                |file: &str| compare(&source, &started, true, &text(settings, "a.test", file)).mistakes;
+            assert_eq!(mistakes(outside), [""; 0]);
+            assert_eq!(mistakes(&outside.replace("other/", "other/../")).len(), 1);
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_or_each_machines_own_is_refused() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        for (text, why) in [
+            ("[gateway]\nburst = \"many\"\n", "burst"),
+            ("[member]\nname = \"press\"\n", "specific to each machine"),
+            ("member.data_dir = \"/etc\"\n", "specific to each machine"),
+            ("no settings", ""),
+        ] {
+            let result = compare(&source, &started, true, text);
+            assert!(result.mistakes.len() == 1 && result.mistakes[0].contains(why), "{result:?}");
+        }
+        let flag = Flag { key: "member.name", flag: "--name", value: "weld".to_owned() };
+        let named = ConfigSource { flags: vec![flag], ..source };
+        let result = compare(&named, &started, true, "[member]\nname = \"press\"\n");
+        assert_eq!(result.mistakes.len(), 1, "a flag hides it only for now: {result:?}");
+    }
+}

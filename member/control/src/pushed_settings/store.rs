@@ -1,0 +1,537 @@
+//! The pushed settings and their revisions on disk, and every change to them. Blocks on files, and reads no clock.
+//!
+//! A change is recorded as pending before `settings.toml` is touched. After a crash or a trial, the text of that file
+//! therefore says whether the change was kept.
+
+use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration};
+
+use lineside_certs::{Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest};
+use lineside_disk as disk;
+use lineside_member_config::{
+    Config, ConfigSource, Origin, PushedSettings, changed_keys, load_file,
+    merge::entries,
+    revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
+};
+use lineside_wire::{
+    Diagnostic, MemberState, RevisionId, Role, SettingsParams, SettingsResult, SettingsRevision,
+    SettingsState, SettingsStep,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{compare, diagnostics};
+use crate::authority::ca_key;
+
+/// The record, below the data directory.
+const RECORD_FILE: &str = "settings.revisions.json";
+
+/// Longest record, in bytes: JSON takes up to six for one byte of a log.
+const RECORD_BYTES_MAX: u64 = 16 << 20;
+
+/// How long a push keeps other pushes out after its last call. The command renews it every five seconds.
+const LEASE: Duration = Duration::from_secs(30);
+
+const ROLLED_BACK: &str = "it has rolled the new settings back: it could not start with them, or its health was not confirmed in time; \
+ its log says why";
+
+const IN_PROGRESS: &str =
+    "another push is in progress: push again when it has ended, or 30 s after it was interrupted";
+
+/// The content of [`RECORD_FILE`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    log: RevisionLog,
+    pending: Option<Pending>,
+    /// Set from joining until the revisions of the cluster have arrived.
+    joining: bool,
+    /// Members to ask at the next start.
+    peers: Vec<SocketAddr>,
+}
+
+/// A change by signed revisions that is neither kept nor rolled back yet.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Pending {
+    cause: Cause,
+    /// The text of `settings.toml` with the change.
+    text: String,
+    /// Whether the member was restarted for it. Only then does its loss count as a rollback.
+    restarted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Cause {
+    /// `config push`, which confirms the trial. The revision enters the log when it is kept.
+    Push(SettingsRevision),
+    /// Relayed revisions. The member confirms the trial itself.
+    Relay { revisions: Vec<RevisionId>, served_models: bool },
+}
+
+/// Signals that the running member owes to changed files.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Effects {
+    pub reloads: bool,
+    pub(super) restarts: bool,
+}
+
+/// The facts about a member and its cluster on which reconciling depends.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Observation {
+    /// Whether the revisions of all present members have been fetched, and there is such a member.
+    pub is_synced: bool,
+    /// Whether it has loaded its models and is in contact with another member.
+    pub(super) is_up: bool,
+    pub(super) serves_models: bool,
+    pub(super) may_restart: bool,
+    pub peers: Vec<SocketAddr>,
+    /// Members of earlier releases on which this one reports.
+    pub(super) earlier_releases: Vec<MemberState>,
+}
+
+/// The pushed settings of one member.
+pub struct SettingsStore {
+    source: ConfigSource,
+    pushed: PushedSettings,
+    /// The settings that the process started with: those that need a restart are still in force.
+    started: Config,
+    labels: BTreeMap<String, String>,
+    has_gateway: bool,
+    credentials: Credentials,
+    record: Record,
+    /// The record as it is on disk.
+    saved: Record,
+    lease_until: Instant,
+    /// Offered revisions for this member whose signature it cannot verify, and whether each requires keys.
+    unverified: BTreeMap<RevisionId, (InvalidRevision, bool)>,
+    /// The CA generation and the digest for which signatures were last renewed.
+    renewed: (u32, u32),
+    is_waiting: bool,
+    effects: Effects,
+}
+
+/// Records that a machine has just joined, so that it requires keys until it has the revisions of its cluster.
+pub fn mark_joining(data_dir: &Path, peers: Vec<SocketAddr>) -> io::Result<()> {
+    write(data_dir, &Record { joining: true, peers, ..Record::default() })
+}
+
+impl SettingsStore {
+    pub fn open(
+        source: ConfigSource,
+        started: &Config,
+        has_gateway: bool,
+        credentials: Credentials,
+        now: Instant,
+    ) -> Self {
+        let pushed = source.pushed();
+        let record = read(pushed.directory()).unwrap_or_else(|error| {
+            tracing::warn!(%error, file = RECORD_FILE, "unreadable revisions of the settings are fetched again");
+            Record::default()
+        });
+        Self {
+            source,
+            pushed,
+            started: started.clone(),
+            labels: started.member.labels_by_name(),
+            has_gateway,
+            credentials,
+            saved: record.clone(),
+            record,
+            // A push that restarted this member needs a moment to find it again.
+            lease_until: now + LEASE,
+            unverified: BTreeMap::new(),
+            renewed: (0, 0),
+            is_waiting: false,
+            effects: Effects::default(),
+        }
+    }
+
+    pub fn state(&self) -> SettingsState {
+        SettingsState {
+            digest: revisions_digest(self.record.log.revisions()),
+            joining: self.record.joining,
+            waiting: self.is_waiting,
+            changing: self.record.pending.is_some(),
+        }
+    }
+
+    /// Ends the joining of a machine that has founded its own cluster after an attempt to join another.
+    pub fn set_founder(&mut self) {
+        self.record.joining = false;
+    }
+
+    pub fn peers(&self) -> &[SocketAddr] {
+        &self.record.peers
+    }
+
+    /// Returns the signals that are due. A restart stays due, and stops all further changes in this process.
+    pub fn take_effects(&mut self) -> Effects {
+        let effects = self.effects;
+        self.effects.reloads = false;
+        effects
+    }
+
+    /// Carries out one step of a push. The inner error is the reason for rejecting it.
+    pub(super) fn step(
+        &mut self,
+        params: SettingsParams,
+        now: Instant,
+    ) -> io::Result<Result<SettingsResult, &'static str>> {
+        let SettingsParams { step, text, revision } = params;
+        self.settle()?;
+        let id = revision.as_ref().map(|header| header.id);
+        let revision = revision.map(|header| SettingsRevision { header, text: text.clone() });
+        let is_owner = match &self.record.pending {
+            Some(Pending { cause: Cause::Push(pending), .. }) => id == Some(pending.header.id),
+            Some(Pending { cause: Cause::Relay { .. }, .. }) => false,
+            None => id.is_none(),
+        };
+        let is_applied = id.is_some_and(|id| self.record.log.is_applied(id));
+        let mut result = SettingsResult::default();
+        match step {
+            SettingsStep::List => result.revisions = self.record.log.revisions().to_vec(),
+            SettingsStep::Check => result = self.compare(&self.pushed.with(&text)?),
+            SettingsStep::Apply => {
+                // An abandoned push gives way. A relayed change ends by itself, at the latest with its trial.
+                let is_relay =
+                    matches!(self.record.pending, Some(Pending { cause: Cause::Relay { .. }, .. }));
+                if self.pushed.is_new() && !is_owner && (is_relay || now < self.lease_until) {
+                    return Ok(Err(IN_PROGRESS));
+                }
+                self.lease_until = now + LEASE;
+                result = self.apply(&text, revision)?;
+            }
+            SettingsStep::Renew if is_owner => self.lease_until = now + LEASE,
+            SettingsStep::Renew => {}
+            SettingsStep::Restart if is_owner => self.restart()?,
+            SettingsStep::Keep if is_owner && self.pushed.is_new() => self.keep()?,
+            // The response to the first attempt was lost.
+            SettingsStep::Keep if is_applied => {}
+            SettingsStep::Restart | SettingsStep::Keep => return Ok(Err(ROLLED_BACK)),
+            SettingsStep::TakeBack => {
+                // Other members may have kept it. What failed on one member is not tried on those that had not restarted.
+                if let Some(id) = id.filter(|_| !is_applied) {
+                    self.record.log.set_rolled_back(id);
+                }
+                if is_owner {
+                    self.effects.restarts |= self.pushed.is_on_trial();
+                    self.roll_back()?;
+                }
+            }
+            SettingsStep::Publish => self.receive(revision.into_iter().collect()),
+        }
+        self.save()?;
+        Ok(Ok(result))
+    }
+
+    /// Takes in revisions from another member: those with a valid signature.
+    pub fn receive(&mut self, revisions: Vec<SettingsRevision>) {
+        let identity = self.credentials.identity();
+        let trust = identity.trust();
+        let mut accepted = Vec::new();
+        for revision in revisions.into_iter().take(REVISIONS_MAX) {
+            let held = self.record.log.get(revision.header.id);
+            if held == Some(&revision) {
+                continue;
+            }
+            match trust.verify_revision(&revision) {
+                Ok(_) if held.is_some_and(|held| rank(trust, &revision) <= rank(trust, held)) => {}
+                Ok(_) => accepted.push(revision),
+                Err(reason) => {
+                    let matters = revision.selects(&self.labels) && self.record.log.lacks(&revision);
+                    if matters && self.unverified.len() < REVISIONS_MAX {
+                        self.unverified
+                            .insert(revision.header.id, (reason, requires_keys(&revision) == Some(true)));
+                    }
+                }
+            }
+        }
+        self.record.log.insert(accepted);
+        self.unverified.retain(|id, _| self.record.log.get(*id).is_none());
+    }
+
+    /// Forgets the unverified revisions, before all members are asked again.
+    pub(super) fn forget_unverified(&mut self) {
+        self.unverified.clear();
+    }
+
+    /// Ends the joining if the revisions have arrived, and has the gateway require keys while it may be missing that setting.
+    pub fn update_guard(&mut self, is_synced: bool) -> io::Result<()> {
+        // Only a joining member heeds an unverified revision: otherwise any node could lock all clients out.
+        if is_synced && !self.unverified.values().any(|(_, requires_keys)| *requires_keys) {
+            self.record.joining = false;
+        }
+        let is_needed = self.record.joining || self.record.log.misses_required_keys(&self.labels);
+        self.effects.reloads |= self.pushed.set_guard(self.has_gateway && is_needed)?;
+        Ok(())
+    }
+
+    /// Moves this member towards the desired settings, and reports where it differs.
+    pub(super) fn reconcile(&mut self, seen: &Observation, now: Instant) -> io::Result<Vec<Diagnostic>> {
+        let mut found = Vec::new();
+        self.is_waiting = false;
+        if !self.effects.restarts {
+            self.settle()?;
+            self.end_pending(seen, now)?;
+            // The guard comes first: applying may fail, or take a restart.
+            self.update_guard(seen.is_synced)?;
+            if !self.pushed.is_new() {
+                found = self.catch_up(seen)?;
+                self.update_guard(seen.is_synced)?;
+            }
+        }
+        self.renew_signatures();
+        if !seen.peers.is_empty() {
+            self.record.peers.clone_from(&seen.peers);
+        }
+        found.extend(self.diagnose(seen, now)?);
+        match self.save() {
+            // Addresses alone are a hint: a full disk is no problem of the settings then.
+            Err(_) if self.record.log == self.saved.log => Ok(found),
+            saved => saved.map(|()| found),
+        }
+    }
+
+    /// Rolls back settings that are still on trial.
+    pub(super) fn end_trial(&mut self) -> io::Result<()> {
+        if self.pushed.is_on_trial() {
+            tracing::error!("this member's health with the new settings was not confirmed: rolling back");
+            self.roll_back()?;
+            self.effects.restarts = true;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, push: &str, revision: Option<SettingsRevision>) -> io::Result<SettingsResult> {
+        if let Some(revision) = &revision {
+            let verified = self.credentials.identity().trust().verify_revision(revision);
+            let admitted =
+                verified.map_err(|error| error.to_string()).and_then(|_| self.record.log.admit(revision));
+            if let Err(reason) = admitted {
+                return Ok(SettingsResult { mistakes: vec![reason], ..SettingsResult::default() });
+            }
+        }
+        if self.record.pending.is_some() {
+            self.roll_back()?;
+        }
+        let text = self.pushed.with(push)?;
+        let result = self.compare(&text);
+        if result.mistakes.is_empty() {
+            self.begin(revision.map(Cause::Push), &text)?;
+        }
+        Ok(result)
+    }
+
+    /// Confirms the trial of relayed settings, or rolls back a push that broke off.
+    fn end_pending(&mut self, seen: &Observation, now: Instant) -> io::Result<()> {
+        let is_on_trial = self.pushed.is_on_trial();
+        match self.record.pending.as_ref().map(|pending| &pending.cause) {
+            Some(Cause::Relay { served_models, .. }) if is_on_trial => {
+                if seen.is_up && (seen.serves_models || !served_models) { self.keep() } else { Ok(()) }
+            }
+            // A write failed between replacing the settings and keeping them: begin again.
+            Some(Cause::Relay { .. }) => self.roll_back(),
+            // If another member kept the push, it comes back by relay.
+            Some(Cause::Push(_)) if !is_on_trial && self.lease_until <= now => self.roll_back(),
+            Some(Cause::Push(_)) | None => Ok(()),
+        }
+    }
+
+    /// Applies the outstanding revisions, and reports those that are invalid here.
+    fn catch_up(&mut self, seen: &Observation) -> io::Result<Vec<Diagnostic>> {
+        let current = self.text()?;
+        let check = |text: &str| self.compare(text).mistakes.into_iter().next().map_or(Ok(()), Err);
+        let update = self.record.log.update(&current, &self.labels, check);
+        let invalid = update.invalid.iter().map(|(id, reason)| diagnostics::invalid(*id, reason)).collect();
+        if update.applies.is_empty() {
+            return Ok(invalid);
+        }
+        let needs_restart = update.text != current && !self.compare(&update.text).later.is_empty();
+        if needs_restart && !seen.may_restart {
+            self.is_waiting = true;
+            return Ok(invalid);
+        }
+        tracing::info!(revisions = ?update.applies, needs_restart, "applying relayed settings");
+        let cause = Cause::Relay { revisions: update.applies, served_models: seen.serves_models };
+        self.begin(Some(cause), &update.text)?;
+        if needs_restart { self.restart() } else { self.keep() }.map(|()| invalid)
+    }
+
+    fn diagnose(&self, seen: &Observation, now: Instant) -> io::Result<Vec<Diagnostic>> {
+        let log = &self.record.log;
+        let mut found: Vec<_> =
+            log.rolled_back(&self.labels).into_iter().map(diagnostics::rolled_back).collect();
+        found.extend(self.unverified.iter().map(|(id, (reason, _))| diagnostics::unverified(*id, *reason)));
+        found.extend(self.pushed.guard().map(|_| diagnostics::guarded(self.record.joining)));
+        found.extend(self.is_waiting.then(diagnostics::waiting));
+        let missed = |member: &MemberState| {
+            Some(diagnostics::undelivered(&member.name, log.undelivered(member.node, &member.labels)?))
+        };
+        found.extend(seen.earlier_releases.iter().filter_map(missed));
+        if self.pushed.is_new() {
+            // The file is expected to differ during a change. Only an unsigned push can stay in that state.
+            let is_abandoned = self.record.pending.is_none() && self.lease_until <= now;
+            found.extend(
+                (is_abandoned && !log.outstanding(&self.labels).is_empty()).then(diagnostics::blocked),
+            );
+            return Ok(found);
+        }
+        let current = self.text()?;
+        found.extend(diagnostics::drift(&log.drift(&current, &self.labels)));
+        found.extend(diagnostics::unsigned(&log.unsigned(&current, &self.labels)));
+        found.extend(self.overridden(&current));
+        let files = self.source.load().map(|loaded| loaded.pushed_files).unwrap_or_default();
+        found.extend(
+            files.iter().filter(|file| file.is_outside).map(|pushed| diagnostics::outside(&pushed.file)),
+        );
+        Ok(found)
+    }
+
+    /// Reports pushed keys to which the environment or a flag gives another value.
+    fn overridden(&self, current: &str) -> Vec<Diagnostic> {
+        let pushed = entries(current);
+        if pushed.is_empty() {
+            return Vec::new();
+        }
+        let (Ok(alone), Ok(all)) = (load_file(&self.pushed.file(), current.as_bytes()), self.source.load())
+        else {
+            return Vec::new();
+        };
+        let changed = changed_keys(&alone.config, &all.config);
+        let keys = changed.live.iter().chain(&changed.later).filter(|key| pushed.contains_key(*key));
+        keys.filter(|key| matches!(all.origin(key), Origin::Environment { .. } | Origin::Flag { .. }))
+            .map(|key| diagnostics::overridden(key, all.origin(key)))
+            .collect()
+    }
+
+    /// On the CA host, signs revisions again under a new CA: members that join after the rotation do not trust the old one.
+    fn renew_signatures(&mut self) {
+        let identity = self.credentials.identity();
+        let trust = identity.trust();
+        let attempt = (trust.issuing(), self.state().digest);
+        if std::mem::replace(&mut self.renewed, attempt) == attempt {
+            return;
+        }
+        let is_outdated = |revision: &&SettingsRevision| match trust.verify_revision(revision) {
+            Ok(signer) => signer.generation < trust.issuing(),
+            // It was verified when it entered the log, and the rotation has finished since.
+            Err(InvalidRevision::UnknownAuthority) => true,
+            Err(InvalidRevision::Revoked | InvalidRevision::NotSigned) => false,
+        };
+        let outdated: Vec<_> = self.record.log.revisions().iter().filter(is_outdated).cloned().collect();
+        if outdated.is_empty() {
+            return;
+        }
+        let Some(authority) = ca_key::open(&self.started, &identity).ok().and_then(|ca| ca.authority) else {
+            return;
+        };
+        let issued =
+            authority.issue(&Subject::new(Role::Admin, identity.name()), self.credentials.clock().now());
+        match issued
+            .map_err(|error| error.to_string())
+            .and_then(|issued| Identity::of(&issued).map_err(|error| error.to_string()))
+        {
+            Ok(admin) => {
+                self.record.log.insert(outdated.into_iter().filter_map(|old| admin.sign_revision(old)));
+            }
+            Err(error) => {
+                tracing::warn!(error, "pushed settings cannot be signed under the new CA: push them again");
+            }
+        }
+    }
+
+    fn begin(&mut self, cause: Option<Cause>, text: &str) -> io::Result<()> {
+        self.record.pending = cause.map(|cause| Pending { cause, text: text.to_owned(), restarted: false });
+        self.save()?;
+        self.pushed.replace(text.as_bytes())?;
+        self.effects.reloads = true;
+        Ok(())
+    }
+
+    fn restart(&mut self) -> io::Result<()> {
+        if let Some(pending) = &mut self.record.pending {
+            pending.restarted = true;
+        }
+        self.save()?;
+        self.pushed.order_trial()?;
+        self.effects.restarts = true;
+        Ok(())
+    }
+
+    fn keep(&mut self) -> io::Result<()> {
+        self.pushed.keep()?;
+        self.finish(true)
+    }
+
+    fn roll_back(&mut self) -> io::Result<()> {
+        self.pushed.take_back()?;
+        self.effects.reloads = true;
+        self.finish(false)
+    }
+
+    /// Records the outcome of a change that ended without this store: by a failed start, or before a crash.
+    fn settle(&mut self) -> io::Result<()> {
+        match &self.record.pending {
+            Some(pending) if !self.pushed.is_new() => self.finish(self.text()? == pending.text),
+            _ => Ok(()),
+        }
+    }
+
+    fn finish(&mut self, is_kept: bool) -> io::Result<()> {
+        let Some(Pending { cause, restarted, .. }) = self.record.pending.take() else { return Ok(()) };
+        let ids = match cause {
+            Cause::Relay { revisions, .. } => revisions,
+            Cause::Push(revision) => {
+                let id = revision.header.id;
+                // A copy that was relayed in the meantime may be a later edition.
+                if is_kept && self.record.log.get(id).is_none() {
+                    self.record.log.insert([revision]);
+                }
+                vec![id]
+            }
+        };
+        for id in ids {
+            if is_kept {
+                self.record.log.set_applied(id);
+            } else if restarted {
+                self.record.log.set_rolled_back(id);
+            }
+        }
+        self.save()
+    }
+
+    fn compare(&self, text: &str) -> SettingsResult {
+        compare(&self.source, &self.started, self.has_gateway, text)
+    }
+
+    fn text(&self) -> io::Result<String> {
+        Ok(self.pushed.read()?.and_then(|bytes| disk::text::read(bytes).ok()).unwrap_or_default())
+    }
+
+    pub fn save(&mut self) -> io::Result<()> {
+        if self.record != self.saved {
+            write(self.pushed.directory(), &self.record)?;
+            self.saved = self.record.clone();
+        }
+        Ok(())
+    }
+}
+
+/// Orders editions of one revision: a valid signature, then more deliveries, then a newer CA. The rest breaks ties.
+fn rank<'a>(trust: &Trust, revision: &'a SettingsRevision) -> (bool, usize, u32, &'a [u8]) {
+    let generation = trust.verify_revision(revision).ok().map(|signer| signer.generation);
+    let header = &revision.header;
+    (generation.is_some(), header.delivered.len(), generation.unwrap_or(0), &header.signature[..])
+}
+
+fn read(data_dir: &Path) -> io::Result<Record> {
+    let bytes = disk::read(&data_dir.join(RECORD_FILE), RECORD_BYTES_MAX)?;
+    bytes.map_or_else(|| Ok(Record::default()), |bytes| Ok(serde_json::from_slice(&bytes)?))
+}
+
+fn write(data_dir: &Path, record: &Record) -> io::Result<()> {
+    disk::write_whole(&data_dir.join(RECORD_FILE), &serde_json::to_vec(record)?, disk::SECRET_MODE)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,412 @@
+//! The cluster behind the gateway: one pool per shard, one balancer for all of them.
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use lineside_client::{
+    CallError, ClusterDiagnostic, InferCall, InferReply, IntendedReasons, Panic, Pool, Roster, Standing,
+    TextCall, TextStream, TryCounts,
+};
+use lineside_gateway::{
+    Administration, Change, Check, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
+    MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
+    management::Management,
+};
+use lineside_member_control::{
+    authority::trust_metrics::TrustMetrics,
+    cluster::{
+        fan_out::{self, AskError, Target},
+        local_member::LocalMember,
+        state::ClusterState,
+    },
+};
+use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
+use lineside_wire::{
+    ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, JobsAnswer,
+    JobsRequest, MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Role,
+    StatisticsParams, StatisticsResult, decode_part, image_check::Measures, method,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    operators::Operators, readiness::checks, routing_policy::RoutingPolicy, tokenize, upload::Upload,
+};
+
+/// What is kept of a caller's time for putting the responses together and sending them: nodes that are not done by then are
+/// told as such, where a caller that is told nothing would learn of none.
+const OWN_TIME: Duration = Duration::from_millis(100);
+
+/// Longest wait for this gateway's own view to show a change that nodes have made: a few rounds of gossip. It is then
+/// told as made all the same.
+const SHOWN_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// When to ask again for a job whose member is off: a restart takes a few seconds.
+const OFF_RETRY_MS: u64 = 5_000;
+
+/// Longest wait for a node to describe one of its models, before the next is asked: it has nothing to look for.
+const DESCRIBED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The nodes, by way of one mesh.
+pub(crate) struct ClusterBackend {
+    pub(crate) pool: Pool<Mesh>,
+    pub policy: Arc<RoutingPolicy>,
+    pub cluster_state: Arc<ClusterState>,
+    /// Of this process, which may run models, too.
+    pub local: Arc<LocalMember>,
+    pub trust: Arc<TrustMetrics>,
+    pub log: Option<Arc<dyn LogControl>>,
+    pub operators: Operators,
+    /// Whether its calls give way to those of others.
+    pub(crate) in_background: AtomicBool,
+    /// Where models are kept that come by HTTP, until they are whole.
+    pub data_dir: PathBuf,
+}
+
+impl InferenceBackend for ClusterBackend {
+    fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
+        lineside_node::measure_image(file)
+    }
+
+    fn infer(&self, mut call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
+        if self.in_background.load(Ordering::Relaxed) {
+            call.context.priority = self.lowest_priority(&call.params.model);
+        }
+        self.pool.infer_boxed(self.policy.tries(), call)
+    }
+
+    fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        // A job's call gets another priority.
+        if self.in_background.load(Ordering::Relaxed) {
+            return self.infer(call.clone());
+        }
+        self.pool.infer_borrowed(self.policy.tries(), call)
+    }
+
+    fn generate(
+        &self,
+        mut call: TextCall,
+        excluded: Vec<NodeId>,
+    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
+        if self.in_background.load(Ordering::Relaxed) {
+            call.context.priority = u8::MAX;
+        }
+        Box::pin(self.pool.generate_excluding(call, excluded))
+    }
+
+    fn tokenize(
+        &self,
+        model: ModelParams,
+        request: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        let nodes = fan_out::serving(self.cluster_state.roster().rows(), &model);
+        Box::pin(tokenize::on_any(self.pool.transport(), nodes, model, request, deadline))
+    }
+}
+
+impl ModelRegistry for ClusterBackend {
+    fn models(&self) -> Arc<[ModelInfo]> {
+        self.cluster_state.roster().shared_models()
+    }
+
+    fn describe(&self, params: ModelParams, deadline: Instant) -> BoxFuture<'_, Option<ModelInfo>> {
+        Box::pin(async move {
+            for target in fan_out::serving(self.cluster_state.roster().rows(), &params) {
+                let until = deadline.min(Instant::now() + DESCRIBED_WITHIN);
+                if let Some(Ok(model)) =
+                    self.ask_all(&[target], method::MODELS_GET, &params, until).await.pop()
+                {
+                    return Some(model);
+                }
+            }
+            None
+        })
+    }
+
+    fn change(
+        &self,
+        change: Change,
+        params: ChangeParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ChangeResult, Fault>> {
+        Box::pin(self.change_nodes(change, params, deadline))
+    }
+
+    fn receive_model(
+        &self,
+        name: ModelName,
+        version: Option<ModelVersion>,
+        by: String,
+    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
+        Box::pin(async move {
+            let cluster_state = Arc::clone(&self.cluster_state);
+            let mesh = self.pool.transport().clone();
+            let upload = Upload::begin(&self.data_dir, (name, version, by), cluster_state, mesh).await?;
+            Ok(Box::new(upload) as Box<dyn ModelUpload>)
+        })
+    }
+
+    fn statistics(
+        &self,
+        params: StatisticsParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
+        Box::pin(self.sum_statistics(params, deadline))
+    }
+}
+
+impl Membership for ClusterBackend {
+    fn members(&self) -> MembersResult {
+        self.cluster_state.members()
+    }
+
+    fn status(&self) -> ClusterStatus {
+        self.cluster_state.roster().status()
+    }
+
+    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
+        let intended = IntendedReasons {
+            is_by_order: lineside_node::is_by_order,
+            is_by_removal: lineside_member_control::models::is_by_removal,
+        };
+        Roster::new(members).diagnostics(intended, now)
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        self.checks().iter().find_map(Check::hindrance).map_or(Ok(()), |why| Err(why.to_owned()))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.cluster_state.is_complete()
+    }
+
+    fn checks(&self) -> Vec<Check> {
+        checks(&self.cluster_state.roster(), &self.local, self.trust.report().certificate_left)
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        Some(self.cluster_state.changed())
+    }
+}
+
+impl Telemetry for ClusterBackend {
+    fn tries(&self) -> Option<TryCounts> {
+        Some(self.pool.counts())
+    }
+
+    fn panic(&self) -> Option<Panic> {
+        Some(self.pool.balancer().panic(tokio::time::Instant::now().into_std()))
+    }
+
+    fn membership(&self) -> Option<MembershipReport> {
+        self.cluster_state.membership()
+    }
+
+    fn trust(&self) -> Option<TrustReport> {
+        Some(self.trust.report())
+    }
+
+    fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
+        Box::pin(async move {
+            let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
+            let answers = self.ask_all(&others, method::GATEWAY_ACTIVITY, &Empty {}, deadline).await;
+            let mut sum = ActivityResult::default();
+            // One of an earlier release does not know the question.
+            answers.into_iter().flatten().for_each(|one| sum.add(one));
+            sum
+        })
+    }
+}
+
+impl Administration for ClusterBackend {
+    fn order(
+        &self,
+        order: Order,
+        member: NodeId,
+        by: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let Some(row) = roster.rows().iter().find(|row| row.node == member) else {
+                return Err(Fault::new(
+                    FaultCode::InvalidParams,
+                    "params: node: there is no member with this id",
+                ));
+            };
+            self.operators.order(order, row, by, &self.local, deadline).await
+        })
+    }
+
+    fn invite(&self, role: Role, name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
+        Box::pin(self.operators.invite(role, name, self.local.state().address))
+    }
+
+    fn management(&self) -> Option<&dyn Management> {
+        Some(self)
+    }
+
+    fn log(&self) -> Option<Arc<dyn LogControl>> {
+        self.log.clone()
+    }
+}
+
+impl JobBackend for ClusterBackend {
+    fn pass_on(
+        &self,
+        member: NodeId,
+        request: JobsRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(JobsAnswer, Bytes), Fault>> {
+        Box::pin(self.ask_for_jobs(member, request, deadline))
+    }
+
+    fn sessions(&self, model: &str) -> Sessions {
+        let loads = self.pool.balancer().loads(Instant::now().into_std());
+        fan_out::sessions(self.cluster_state.roster().rows(), model, &loads)
+    }
+
+    fn in_background(&self) {
+        self.in_background.store(true, Ordering::Relaxed);
+    }
+}
+
+impl ClusterBackend {
+    /// The priority of calls that give way to all others, where a model knows any.
+    fn lowest_priority(&self, model: &ModelName) -> u8 {
+        let models = self.models();
+        let levels =
+            models.iter().filter(|known| known.name == *model).filter_map(|known| known.engine.as_ref());
+        levels.map(|engine| engine.priority_levels).max().unwrap_or_default()
+    }
+
+    async fn change_nodes(
+        &self,
+        change: Change,
+        params: ChangeParams,
+        deadline: Instant,
+    ) -> Result<ChangeResult, Fault> {
+        let roster = self.cluster_state.roster();
+        let (targets, unable) = fan_out::targets(roster.rows(), change, &params);
+        let method = match change {
+            Change::Load => method::MODELS_LOAD,
+            Change::Unload => method::MODELS_UNLOAD,
+        };
+        // Of a node everything is wanted that is named, and it need not know who else is asked.
+        let one = ChangeParams { nodes: Vec::new(), ..params.clone() };
+        let answers = self.ask_all(&targets, method, &one, deadline).await;
+        let told = targets.iter().zip(&answers);
+        let nodes = told.map(|(target, answer)| fan_out::outcome(change, &params, target, answer));
+        let nodes = nodes.chain(unable).collect();
+        let said =
+            targets.iter().zip(answers).filter_map(|(target, answer)| Some((target.to.node, answer.ok()?)));
+        let said: Vec<_> = said.collect();
+        self.shown(&params, &said, deadline).await;
+        Ok(fan_out::changed(roster.rows(), &params, &said, nodes))
+    }
+
+    async fn sum_statistics(
+        &self,
+        params: StatisticsParams,
+        deadline: Instant,
+    ) -> Result<StatisticsResult, Fault> {
+        let targets = fan_out::nodes(self.cluster_state.roster().rows());
+        let answers = self.ask_all(&targets, method::MODELS_STATISTICS, &params, deadline).await;
+        let counted = targets.iter().zip(answers).filter_map(|(target, answer)| {
+            let left_out = match answer {
+                Ok(answer) => return Some(answer),
+                Err(AskError::Refused(fault)) => fault.to_string(),
+                Err(AskError::Late) => "no response in time".to_owned(),
+                Err(AskError::Lost(reason)) => reason,
+            };
+            tracing::debug!(node = %target.to.node, reason = left_out, "a node is not in the statistics");
+            None
+        });
+        Ok(fan_out::sum(counted))
+    }
+
+    async fn ask_for_jobs(
+        &self,
+        member: NodeId,
+        request: JobsRequest,
+        deadline: Instant,
+    ) -> Result<(JobsAnswer, Bytes), Fault> {
+        let off = |name: &str, why: &str| {
+            let text = format!("{name}, which keeps this job, {why}: ask again when it is back");
+            Fault::new(FaultCode::Unreachable, text).retry_after_ms(OFF_RETRY_MS)
+        };
+        let roster = self.cluster_state.roster();
+        let Some(row) = roster.rows().iter().find(|row| row.node == member) else {
+            if !self.is_complete() {
+                return Err(off("a member that this gateway has not heard of yet", "is looked for"));
+            }
+            let text = format!("no member of this cluster has the id {member}, with which this job's begins");
+            return Err(Fault::new(FaultCode::MethodNotFound, text));
+        };
+        if !row.state.parse().is_ok_and(Standing::is_present) {
+            return Err(off(&row.name, &format!("is {}", row.state)));
+        }
+        let call = Outbound::new(method::JOBS_FORWARD, request);
+        let to = Destination { node: row.node, address: row.address };
+        match timeout_at(deadline, self.pool.transport().call(to, call)).await {
+            Ok(Ok(reply)) => Ok((decode_part(&reply.result)?, reply.payload)),
+            Ok(Err(CallFailure::Fault { fault, .. })) => Err(fault),
+            Ok(Err(_)) | Err(_) => Err(off(&row.name, "does not respond")),
+        }
+    }
+
+    /// Waits until this gateway has heard from the cluster what the nodes told it of a change: a client that loads a model,
+    /// and uses it as soon as that is answered, finds it.
+    async fn shown(&self, params: &ChangeParams, said: &[(NodeId, ModelsResult)], deadline: Instant) {
+        let mut changes = self.cluster_state.changed();
+        let shown = async {
+            while !fan_out::shows(self.cluster_state.roster().rows(), params, said) {
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let now = Instant::now();
+        let left = deadline.saturating_duration_since(now).saturating_sub(OWN_TIME / 2);
+        // What is not shown by then will be; the nodes have done it.
+        drop(timeout_at(now + left.min(SHOWN_WAIT_MAX), shown).await);
+    }
+
+    /// Asks nodes the same, side by side; one response each, in their order.
+    pub(crate) async fn ask_all<P: Serialize + Clone, R: DeserializeOwned>(
+        &self,
+        nodes: &[Target],
+        method: &'static str,
+        params: &P,
+        deadline: Instant,
+    ) -> Vec<Result<R, AskError>> {
+        let now = Instant::now();
+        let left = deadline.saturating_duration_since(now);
+        let until = now + left.saturating_sub(OWN_TIME.min(left / 4));
+        let ask = async |target: &Target| {
+            let mut call = Outbound::new(method, params.clone());
+            let left = until.saturating_duration_since(now);
+            call.context.timeout_us = Some(u64::try_from(left.as_micros()).unwrap_or(u64::MAX));
+            let answer = timeout_at(until, self.pool.transport().call(target.to, call)).await;
+            match answer {
+                Ok(Ok(reply)) => decode_part(&reply.result).map_err(AskError::Refused),
+                Ok(Err(CallFailure::Fault { fault, .. })) => Err(AskError::Refused(fault)),
+                Ok(Err(lost)) => Err(AskError::Lost(lost.to_string())),
+                Err(_) => Err(AskError::Late),
+            }
+        };
+        join_all(nodes.iter().map(ask)).await
+    }
+}

@@ -1,0 +1,133 @@
+//! What operators manage through this member's gateway: keys at its CA, versions at a member that distributes models.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::BoxFuture;
+use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey, roles};
+use lineside_client::Standing;
+use lineside_gateway::management::{Management, Reading, Resources};
+use lineside_member_control::{
+    authority::ca_worker::CaHandle,
+    cluster::fan_out::{self, AskError},
+    models::{RollbackOrder, push_targets},
+};
+use lineside_wire::{
+    DesiredModel, DesiredParams, DesiredResult, Empty, Fault, FaultCode, ModelName, RollbackParams,
+    RollbackResult, StatisticsParams, StatisticsResult, method,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
+
+use crate::gateway::backend::ClusterBackend;
+
+type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
+
+impl Management for ClusterBackend {
+    fn has_authority(&self) -> bool {
+        self.authority().is_ok()
+    }
+
+    fn is_authority_locked(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let Ok(ca) = self.authority() else { return false };
+            ca.guard.is_locked().await
+        })
+    }
+
+    fn keys(&self) -> Later<'_, Vec<ApiKeyRow>> {
+        Box::pin(async { self.authority()?.run(|authority, now| authority.keys(now)).await })
+    }
+
+    fn create_key(&self, mut order: ApiKeyOrder, end: u64, by: String) -> Later<'_, WholeApiKey> {
+        Box::pin(async move {
+            let created = self.authority()?.run(move |authority, now| {
+                // The time that the order has waited must not let the key outlive its creator.
+                let passed = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+                order.lifetime = Some(Duration::from_secs(end.saturating_sub(passed)));
+                authority.create_key_for(&by, &order, now)
+            });
+            created.await
+        })
+    }
+
+    fn revoke_key(&self, id: ApiKeyId, by: String) -> Later<'_, ()> {
+        Box::pin(async move {
+            self.authority()?.run(move |authority, now| authority.revoke_key_for(&by, id, now)).await
+        })
+    }
+
+    fn desired(&self, model: ModelName, deadline: Instant) -> Later<'_, Option<DesiredModel>> {
+        Box::pin(async move {
+            let params = DesiredParams { model: Some(model), after: None };
+            let result: DesiredResult =
+                self.ask_distributor(method::MODELS_DESIRED, &params, deadline).await?;
+            Ok(result.models.into_iter().next())
+        })
+    }
+
+    fn rollback(&self, params: RollbackParams, by: String, deadline: Instant) -> Later<'_, RollbackResult> {
+        let order = RollbackOrder { name: params.name, to: params.to, by: Some(by) };
+        Box::pin(async move { self.ask_distributor(method::MODELS_ROLLBACK, &order, deadline).await })
+    }
+
+    fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let present =
+                roster.rows().iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+            let members: Vec<_> = present.map(fan_out::target).collect();
+            let (nodes, all) = (fan_out::nodes(roster.rows()), StatisticsParams::default());
+            let (resources, statistics) = tokio::join!(
+                self.ask_all::<_, Resources>(&members, roles::MEMBER_RESOURCES, &Empty {}, deadline),
+                self.ask_all::<_, StatisticsResult>(&nodes, method::MODELS_STATISTICS, &all, deadline),
+            );
+            // A member of an earlier release has no resources to tell, but does its share of the work.
+            let readings = members.iter().zip(resources).filter_map(|(member, resources)| {
+                let node = member.to.node;
+                let counted = nodes.iter().zip(&statistics).find(|(target, _)| target.to.node == node);
+                let models = counted.and_then(|(_, result)| Some(&result.as_ref().ok()?.models));
+                let inferences = models.map(|models| {
+                    models.iter().fold(0, |sum: u64, model| sum.saturating_add(model.success.count))
+                });
+                let resources = resources.ok().or_else(|| inferences.map(|_| Resources::default()))?;
+                Some(Reading { node, resources, inferences })
+            });
+            readings.collect()
+        })
+    }
+}
+
+impl ClusterBackend {
+    fn authority(&self) -> Result<&CaHandle, Fault> {
+        let text = "the CA key is not on this machine: use the gateway of a CA host";
+        self.operators.open_ca().ok_or_else(|| Fault::new(FaultCode::PermissionDenied, text))
+    }
+
+    /// Asks the member that `lineside models` would ask.
+    async fn ask_distributor<P: Serialize + Clone, R: DeserializeOwned>(
+        &self,
+        method: &'static str,
+        params: &P,
+        deadline: Instant,
+    ) -> Result<R, Fault> {
+        let roster = self.cluster_state.roster();
+        let targets = push_targets(roster.rows());
+        let upgraded = targets
+            .into_iter()
+            .find(|row| row.member.as_ref().and_then(|member| member.shared.as_ref()?.desired).is_some());
+        let Some(row) = upgraded else {
+            let text = "no running member keeps the versions of models: set node.share = true on the nodes";
+            return Err(Fault::new(FaultCode::ModelUnavailable, text));
+        };
+        match self.ask_all(&[fan_out::target(row)], method, params, deadline).await.pop() {
+            Some(Ok(result)) => Ok(result),
+            Some(Err(AskError::Refused(fault))) => Err(fault),
+            Some(Err(AskError::Late | AskError::Lost(_))) | None => {
+                let text =
+                    format!("{} does not respond: see `lineside models history` before a retry", row.name);
+                // A second rollback would go back another version.
+                Err(Fault { retryable: false, ..Fault::new(FaultCode::Unreachable, text) })
+            }
+        }
+    }
+}

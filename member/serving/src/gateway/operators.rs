@@ -1,0 +1,108 @@
+//! Operators' requests to a gateway: commands to members, and join tokens.
+//!
+//! A member takes orders from administrators and from itself. So this gateway decides about its own machine, and about
+//! others where the authority's key is here: then it makes an administrator for the one order, in memory. Elsewhere it
+//! rejects and says where to go: a machine with a stolen certificate must not empty the cluster, whoever asks it.
+
+use std::{net::SocketAddr, time::SystemTime};
+
+use lineside_certs::{TOKEN_LIFETIME, Token, TokenOrder};
+use lineside_client::{AskError, Client};
+use lineside_gateway::{Invitation, Order};
+use lineside_member_control::{
+    authority::ca_worker::CaHandle, cluster::local_member::LocalMember, cordon::OperatorRpc,
+};
+use lineside_wire::{Empty, Fault, FaultCode, MemberRow, Role};
+use tokio::time::{Instant, timeout_at};
+
+use crate::rpc::service::MemberService;
+
+/// The means of a member to do what operators want.
+#[derive(Clone)]
+pub(crate) struct Operators {
+    own: OperatorRpc,
+    ca: Option<CaHandle>,
+}
+
+impl Operators {
+    pub(crate) fn of(service: &MemberService) -> Self {
+        Self { own: service.operators.clone(), ca: service.ca.clone() }
+    }
+
+    /// The CA, if its key is here.
+    pub(crate) fn open_ca(&self) -> Option<&CaHandle> {
+        self.ca.as_ref().filter(|ca| ca.is_open())
+    }
+
+    /// Has a member carry out an order that `by` gives.
+    pub(crate) async fn order(
+        &self,
+        order: Order,
+        member: &MemberRow,
+        by: String,
+        local: &LocalMember,
+        deadline: Instant,
+    ) -> Result<(), Fault> {
+        let here = local.state();
+        if member.node == here.node {
+            return self.own.order(order.method(), by, &here).await;
+        }
+        let name = &member.name;
+        let Some(ca) = self.open_ca() else {
+            let text = format!(
+                "{} can only control itself: open the web UI of {name}, or that of the CA host",
+                here.name
+            );
+            return Err(Fault::new(FaultCode::PermissionDenied, text));
+        };
+        tracing::info!(by, member = name, order = order.method(), "an operator's order is passed on");
+        let admin = ca.admin(here.name.clone()).await?;
+        let late = || Fault::new(FaultCode::Unreachable, format!("{name} did not respond in time"));
+        let client = timeout_at(deadline, Client::connect(admin, [member.address.to_string()]));
+        let client = client.await.map_err(|_| late())?;
+        let client = client.map_err(|error| {
+            Fault::new(FaultCode::Unreachable, format!("{name} cannot be reached: {error}"))
+        })?;
+        let answer = timeout_at(deadline, client.ask_member(member.node, order.method(), &Empty {})).await;
+        client.close().await;
+        match answer {
+            Ok(Ok(Empty {})) => Ok(()),
+            Ok(Err(AskError::Refused { fault, .. })) => Err(fault),
+            Ok(Err(error)) => Err(Fault::new(FaultCode::Unreachable, error.to_string())),
+            Err(_) => Err(late()),
+        }
+    }
+
+    /// Makes a line that sends a machine to this address.
+    pub(crate) async fn invite(
+        &self,
+        role: Role,
+        name: Option<String>,
+        address: SocketAddr,
+    ) -> Result<Invitation, Fault> {
+        let Some(ca) = self.open_ca() else {
+            let text = "the CA key is not on this machine: use the gateway of a CA host";
+            return Err(Fault::new(FaultCode::MethodNotFound, text));
+        };
+        if role == Role::Admin {
+            let text =
+                "params: role: a token cannot grant the role admin; on the CA host: lineside certs admin";
+            return Err(Fault::new(FaultCode::InvalidParams, text));
+        }
+        let (token, expires) = ca.invite(TokenOrder { role, name, lifetime: TOKEN_LIFETIME }).await?;
+        let expires = expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let id = token.id().to_string();
+        let token = token.at(vec![address.to_string()]);
+        Ok(Invitation { line: join_line(role, &token), id, expires })
+    }
+}
+
+/// The command that a token is pasted as.
+#[must_use]
+pub fn join_line(role: Role, token: &Token) -> String {
+    match role {
+        Role::Node => format!("lineside up --join {token}"),
+        Role::Gateway => format!("lineside gateway --join {token}"),
+        Role::Client | Role::Admin => format!("lineside certs join {token} --out DIR"),
+    }
+}

@@ -1,0 +1,156 @@
+//! The readiness checks of a gateway. Pure.
+
+use std::time::Duration;
+
+use lineside_client::{Roster, Standing};
+use lineside_gateway::Check;
+use lineside_member_control::cluster::local_member::LocalMember;
+use lineside_wire::{ModelInfo, ModelState, Role, problem};
+
+/// The checks of a gateway in this process, beside whether it leaves.
+///
+/// A node that is cordoned does not make its gateway unready: the others work for it.
+pub(crate) fn checks(roster: &Roster, local: &LocalMember, certificate_left: Duration) -> Vec<Check> {
+    let (nodes, models) = nodes_and_models(roster, local);
+    let mut checks = vec![
+        Check::new("certificate", certificate(certificate_left)),
+        Check::new("gossip", gossip(local)),
+        Check::new("discovery", discovery(roster, local)),
+        Check::new("nodes", nodes),
+        Check::new("models", models),
+    ];
+    // Most members have no authority, and requests are served without: it is told of only while it cannot be read.
+    if let Some(problem) = local.state().problems.get(problem::AUTHORITY) {
+        checks.push(Check::told("authority", Err(problem.clone())));
+    }
+    checks
+}
+
+/// Without a valid one no node answers this gateway.
+fn certificate(left: Duration) -> Result<(), String> {
+    if left.is_zero() {
+        Err("this member's certificate has expired: the others reject it".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+fn gossip(local: &LocalMember) -> Result<(), String> {
+    if local.gossips() {
+        Ok(())
+    } else {
+        Err("the gossip thread is stuck: this member no longer follows its cluster".to_owned())
+    }
+}
+
+/// Whether this member takes part, as far as it knows itself.
+fn discovery(roster: &Roster, local: &LocalMember) -> Result<(), String> {
+    let node = local.state().node;
+    let row =
+        roster.rows().iter().find(|row| row.node == node).ok_or("this member does not list itself yet")?;
+    match row.state.parse() {
+        Ok(Standing::Alive | Standing::Suspect) if row.double.is_some() => {
+            Err("another machine runs with this member's identity: a copied disk".to_owned())
+        }
+        Ok(Standing::Alive | Standing::Suspect) => Ok(()),
+        Ok(Standing::Down | Standing::Left | Standing::Revoked) | Err(_) => {
+            Err(format!("this member does not take part: it is {}", row.state))
+        }
+    }
+}
+
+/// Whether a node takes work, and whether one does that has loaded what it found at its start. Without the first the
+/// second says nothing.
+fn nodes_and_models(roster: &Roster, local: &LocalMember) -> (Result<(), String>, Result<(), String>) {
+    let revision = |node| {
+        let row = roster.rows().iter().find(|row| row.node == node)?;
+        Some(row.member.as_ref()?.revision)
+    };
+    let Err(why) = roster.ready_while(local.starts(revision)) else { return (Ok(()), some_serve(roster)) };
+    let takes_work = roster.rows().iter().any(|row| {
+        let node = row.member.as_ref().filter(|state| state.role == Role::Node);
+        row.state.parse().is_ok_and(Standing::is_present)
+            && node.is_some_and(|state| !state.draining && !state.cordoned)
+    });
+    if takes_work { (Ok(()), Err(why)) } else { (Err(why), Ok(())) }
+}
+
+/// Whether there is anything to ask for: a balancer has better places for requests than a gateway behind which every model
+/// was rejected. Those that were unloaded on request are missed by nobody, and neither is an empty repository.
+fn some_serve(roster: &Roster) -> Result<(), String> {
+    let is_missed = |model: &&ModelInfo| {
+        let by_order = model.reason.as_deref().is_some_and(lineside_node::is_by_order);
+        let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
+        model.state == ModelState::Unavailable && !by_order && !on_demand
+    };
+    let mut missed = roster.models().iter().filter(is_missed);
+    match (missed.next(), roster.models().len()) {
+        (Some(first), all) if missed.count() + 1 == all => {
+            let reason = first.reason.as_deref().unwrap_or("it does not say why");
+            Err(format!(
+                "none of the {all} models that were found serves: {} version {}: {reason}",
+                first.name, first.version
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{
+        ClusterId, MemberRow,
+        testing::{list, model, row},
+    };
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn failed(rows: Vec<MemberRow>, local: &LocalMember, left: Duration) -> Vec<&'static str> {
+        let checks = checks(&Roster::new(list(rows)), local, left);
+        let names: Vec<_> = checks.iter().map(|check| check.name).collect();
+        assert_eq!(names[..5], ["certificate", "gossip", "discovery", "nodes", "models"]);
+        checks.into_iter().filter(|check| check.failure.is_some()).map(|check| check.name).collect()
+    }
+
+    fn press(state: ModelState) -> MemberRow {
+        row("press", vec![model("add", state)])
+    }
+
+    #[test]
+    fn each_thing_that_can_be_wrong_fails_the_check_of_its_name() {
+        let mine = row("gateway", Vec::new());
+        let mut state = mine.member.clone().expect("a member");
+        state.role = Role::Gateway;
+        let local = LocalMember::new(ClusterId::from_bytes([1; 16]), state.clone());
+        local.set_loaded();
+        let mine = MemberRow { member: Some(state), ..mine };
+        let well = || vec![mine.clone(), press(ModelState::Ready)];
+        assert!(failed(well(), &local, HOUR).is_empty());
+        assert_eq!(failed(well(), &local, Duration::ZERO), ["certificate"]);
+        assert_eq!(failed(vec![mine.clone(), press(ModelState::Loading)], &local, HOUR), ["models"]);
+        assert_eq!(failed(vec![mine.clone()], &local, HOUR), ["nodes"]);
+        assert_eq!(failed(vec![mine.clone(), press(ModelState::Unavailable)], &local, HOUR), ["models"]);
+        let weld = row("weld", vec![model("echo", ModelState::Ready), model("add", ModelState::Unavailable)]);
+        assert!(failed(vec![mine.clone(), press(ModelState::Unavailable), weld], &local, HOUR).is_empty());
+        assert!(
+            failed(vec![mine.clone(), row("press", Vec::new())], &local, HOUR).is_empty(),
+            "none was found"
+        );
+        let mut away = well();
+        away[1].member.as_mut().expect("a member").cordoned = true;
+        assert_eq!(failed(away, &local, HOUR), ["nodes"]);
+        let mut gone = well();
+        gone[0].state = "left".to_owned();
+        assert_eq!(failed(gone, &local, HOUR), ["discovery"]);
+        let mut copied = well();
+        copied[0].double = Some(([10, 0, 0, 8], 7443).into());
+        assert_eq!(failed(copied, &local, HOUR), ["discovery"]);
+        local.set_gossips(false);
+        assert_eq!(failed(well(), &local, HOUR), ["gossip"]);
+        local.set_gossips(true);
+        local.change(|state| drop(state.problems.insert(problem::AUTHORITY.to_owned(), "gone".to_owned())));
+        assert_eq!(failed(well(), &local, HOUR), ["authority"]);
+    }
+}

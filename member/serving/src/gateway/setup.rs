@@ -1,0 +1,194 @@
+//! Starts the gateway: its sockets, a pool of nodes for each shard, and its service for peers.
+
+use std::{
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+use lineside_certs::Credentials;
+use lineside_client::{Balancer, Budget, Pool};
+use lineside_gateway::{GatewayError, GatewayRpc, GatewayServer, LogControl, Services, Shared};
+use lineside_member_config::Config;
+use lineside_member_control::{
+    authority::{
+        https_certificate::{self, HttpsCertificate},
+        trust_metrics::TrustMetrics,
+    },
+    cluster::state::ClusterState,
+    error::{FailureKind, MemberError, OrFail as _},
+    roles::Roles,
+};
+use lineside_mesh::{AddressBook, BindError, Mesh, MeshConfig};
+use tokio::{task::JoinSet, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    backend::ClusterBackend, operators::Operators, own_node::own_node, routing_policy::RoutingPolicy,
+    settings,
+};
+use crate::rpc::{mesh_adapters::MemberPresence, service::MemberService};
+
+/// The gateway before it answers.
+pub struct BoundGateway {
+    pub services: Arc<Services>,
+    pub server: GatewayServer,
+    pub balancer: Arc<Balancer>,
+    /// The certificate for HTTPS, for whoever keeps it.
+    pub web: Option<HttpsCertificate>,
+    policy: Arc<RoutingPolicy>,
+    budget: Arc<Budget>,
+    log: Option<Arc<dyn LogControl>>,
+    data_dir: PathBuf,
+    /// Over which nodes are called for peers.
+    calls: Mesh,
+}
+
+impl BoundGateway {
+    /// Where HTTP is served, and where only gRPC is.
+    pub fn addresses(&self) -> (Option<SocketAddr>, Option<SocketAddr>) {
+        (Some(self.server.address()), self.server.grpc_address())
+    }
+}
+
+/// What a shard's own mesh is made of.
+pub struct ShardParts {
+    pub credentials: Credentials,
+    pub presence: Arc<MemberPresence>,
+    pub addresses: AddressBook,
+    pub service: Arc<MemberService>,
+    pub metrics: Arc<TrustMetrics>,
+    /// By which nodes are chosen, and calls tried again.
+    pub policy: Arc<RoutingPolicy>,
+    pub log: Option<Arc<dyn LogControl>>,
+}
+
+/// What the gateway's service for peers is made of.
+pub struct GatewayRpcParts<'a> {
+    pub cluster_state: Arc<ClusterState>,
+    pub service: &'a MemberService,
+    pub metrics: Arc<TrustMetrics>,
+}
+
+impl GatewayRpcParts<'_> {
+    /// Serves peers and HTTP.
+    pub fn serve(
+        self,
+        gateway: BoundGateway,
+        closing: &CancellationToken,
+    ) -> JoinSet<Result<(), GatewayError>> {
+        let pool =
+            Pool::new(gateway.calls, gateway.balancer, gateway.budget).with_own_node(own_node(self.service));
+        let local = Arc::clone(&self.service.local);
+        let cluster = ClusterBackend {
+            pool,
+            policy: gateway.policy,
+            cluster_state: self.cluster_state,
+            local,
+            trust: self.metrics,
+            log: gateway.log,
+            operators: Operators::of(self.service),
+            in_background: AtomicBool::new(false),
+            data_dir: gateway.data_dir,
+        };
+        drop(self.service.gateway.set(GatewayRpc::new(Arc::new(cluster), gateway.services)));
+        JoinSet::from_iter([gateway.server.serve(closing.clone())])
+    }
+}
+
+/// How long a connection to a node is kept that had no call. Calls need signs of life twice a second, and a gateway that has
+/// nothing to do would exchange them with every node.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+
+/// A mesh that calls nodes, on the runtime of who makes it.
+fn calling_mesh(parts: &ShardParts) -> Result<Mesh, BindError> {
+    let addresses = parts.addresses.clone();
+    let config = MeshConfig { unused_max: Some(UNUSED_MAX), addresses, ..MeshConfig::dialling() };
+    Mesh::bind(config, parts.credentials.clone(), parts.presence.clone(), parts.service.clone())
+}
+
+/// Opens the gateway's sockets. Each shard calls nodes over a mesh of its own, made on its own runtime.
+pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<BoundGateway, MemberError> {
+    let now = Instant::now().into_std();
+    let web = https_certificate::open(config, &parts.credentials)?;
+    let clock = parts.credentials.clock().clone();
+    let policy = Arc::clone(&parts.policy);
+    let log = parts.log.clone();
+    let calls = calling_mesh(&parts).or_fail(FailureKind::Failed, "cannot call nodes", "")?;
+    let balancer = Arc::clone(&policy.balancer);
+    let budget = Arc::new(Budget::new(now));
+    let shared_balancer = Arc::clone(&balancer);
+    let shared_budget = Arc::clone(&budget);
+    let data_dir = config.data_dir();
+    super::upload::clean(&data_dir);
+    let of_shards = data_dir.clone();
+    let cluster = move |shard: usize| {
+        let mesh = calling_mesh(&parts).map_err(|error| format!("shard {shard}: {error}"))?;
+        let ShardParts { service, metrics, policy, log, .. } = &parts;
+        let cluster_state = service.cluster_state.get().ok_or("discovery is not there yet")?;
+        let pool = Pool::new(mesh, Arc::clone(&shared_balancer), Arc::clone(&shared_budget))
+            .with_own_node(own_node(service));
+        let cluster_state = Arc::clone(cluster_state);
+        let local = Arc::clone(&service.local);
+        let trust = Arc::clone(metrics);
+        Ok(Arc::new(ClusterBackend {
+            pool,
+            policy: Arc::clone(policy),
+            cluster_state,
+            local,
+            trust,
+            log: log.clone(),
+            operators: Operators::of(service),
+            in_background: AtomicBool::new(false),
+            data_dir: of_shards.clone(),
+        }))
+    };
+    let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
+    let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
+    crate::quality::observe_requests(&services.shared, config);
+    let server =
+        GatewayServer::bind_shared(Arc::clone(&services), cluster).map_err(|error| not_serving(&error))?;
+    Ok(BoundGateway { services, server, balancer, web, policy, budget, log, data_dir, calls })
+}
+
+/// Why a port of the gateway cannot be had, by the setting that people know.
+pub fn not_serving(error: &GatewayError) -> MemberError {
+    let of = |setting: &str| match setting {
+        "grpc" => (
+            "cannot serve gRPC on a port of its own",
+            "choose another address in gateway.grpc, or leave it out",
+        ),
+        _ => ("cannot serve HTTP", "choose another address with --http or in gateway.http"),
+    };
+    let (what, remedy, why) = match error {
+        GatewayError::PortTaken { setting, address } => {
+            let (what, remedy) = of(setting);
+            (what, remedy, format!("{address} (TCP) is in use, by another member or program"))
+        }
+        GatewayError::Listen { setting, address, source } => {
+            let (what, remedy) = of(setting);
+            (what, remedy, format!("cannot listen on {address} (TCP): {source}"))
+        }
+        GatewayError::Start { .. } | GatewayError::Panicked { .. } => {
+            ("cannot serve HTTP", "", error.to_string())
+        }
+    };
+    MemberError::new(FailureKind::Failed, what, why, remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_that_is_taken_is_named_by_the_setting_that_asks_for_it() {
+        let taken = |setting| {
+            not_serving(&GatewayError::PortTaken { setting, address: ([127, 0, 0, 1], 8001).into() })
+                .to_string()
+        };
+        let grpc = taken("grpc");
+        assert!(grpc.contains("127.0.0.1:8001 (TCP) is in use") && grpc.contains("gateway.grpc"), "{grpc}");
+        assert!(!grpc.contains("--http") && taken("http").contains("--http"));
+    }
+}

@@ -1,0 +1,283 @@
+//! A model's file that comes by HTTP: kept on this machine's disk until all of it is there, then brought into the cluster.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions},
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use lineside_disk::{self as disk, FileWorkError, FileWorker};
+use lineside_distribution::Manifest;
+use lineside_gateway::{ModelUpload, PushOptions, PushedModel};
+use lineside_member_control::{
+    cluster::state::ClusterState,
+    models::{Inheritance, Push, PushError, on_thread, push_targets},
+};
+use lineside_mesh::{Destination, Mesh};
+use lineside_node::{received_path, received_steps};
+use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
+use tokio::time::timeout;
+
+/// Below the data directory: files that are not whole yet.
+const UPLOADS_DIRECTORY: &str = "run/uploads";
+
+/// Bytes that are written at a time.
+const WRITTEN_AT_ONCE: usize = 1 << 20;
+
+/// As many first bytes tell what a file is.
+const HEAD_BYTES: usize = 512;
+
+/// The settings of a model; of a pipeline, they are the model itself.
+const SETTINGS: [&str; 2] = ["model.toml", "config.pbtxt"];
+
+/// The kinds of the other files that can come with a model: labels, tokenizers, descriptions and chat templates.
+const ATTACHED_EXTENSIONS: [&str; 3] = ["txt", "json", "jinja"];
+
+/// Longest name of such a file, in bytes.
+const ATTACHED_NAME_BYTES_MAX: usize = 64;
+
+/// The path of a pipeline for every member.
+const PIPELINE: &str = "version/model.toml";
+
+/// A file on its way. It is deleted when this is dropped.
+pub(crate) struct Upload {
+    name: ModelName,
+    version: Option<ModelVersion>,
+    /// Who sends it.
+    by: String,
+    cluster_state: Arc<ClusterState>,
+    mesh: Mesh,
+    files: FileWorker,
+    file: Arc<File>,
+    path: TemporaryPath,
+    /// The path that it has for every member, once its beginning has come.
+    shared: Option<String>,
+    buffer: BytesMut,
+    /// The files that come with it, by name.
+    attached: BTreeMap<String, PathBuf>,
+}
+
+/// Deletes what an earlier run has left.
+pub(super) fn clean(data_dir: &Path) {
+    drop(fs::remove_dir_all(data_dir.join(UPLOADS_DIRECTORY)));
+}
+
+struct TemporaryPath(PathBuf);
+
+impl TemporaryPath {
+    /// The directory for the files that it inherits.
+    fn inherited(&self) -> PathBuf {
+        self.0.with_extension("inherited")
+    }
+
+    /// The directory for the files that come with it.
+    fn attached(&self) -> PathBuf {
+        self.0.with_extension("attached")
+    }
+}
+
+impl Drop for TemporaryPath {
+    fn drop(&mut self) {
+        drop(fs::remove_file(&self.0));
+        drop(fs::remove_dir_all(self.inherited()));
+        drop(fs::remove_dir_all(self.attached()));
+    }
+}
+
+impl Upload {
+    /// Begins one. It goes to a member that shares its models.
+    ///
+    /// # Errors
+    /// There is none, or the disk takes nothing.
+    pub(super) async fn begin(
+        data_dir: &Path,
+        (name, version, by): (ModelName, Option<ModelVersion>, String),
+        cluster_state: Arc<ClusterState>,
+        mesh: Mesh,
+    ) -> Result<Self, Fault> {
+        let roster = cluster_state.roster();
+        if push_targets(roster.rows()).is_empty() {
+            let text = "no member of this cluster has model distribution on (node.share): copy the file to each of them";
+            return Err(Fault::new(FaultCode::ModelUnavailable, text));
+        }
+        let directory = data_dir.join(UPLOADS_DIRECTORY);
+        let path = directory.join(format!("{:016x}", rand::random::<u64>()));
+        let files = FileWorker::default();
+        let made = path.clone();
+        let open = move || {
+            let open = disk::make_private_subdirectory(&directory).and_then(|()| {
+                OpenOptions::new().write(true).create_new(true).mode(disk::SECRET_MODE).open(&made)
+            });
+            open.map_err(|error| error.to_string())
+        };
+        let file = Arc::new(files.run(open).await.map_err(|error| not_written(&error))?);
+        Ok(Self {
+            name,
+            version,
+            by,
+            cluster_state,
+            mesh,
+            files,
+            file,
+            path: TemporaryPath(path),
+            shared: None,
+            buffer: BytesMut::new(),
+            attached: BTreeMap::new(),
+        })
+    }
+
+    /// The uploaded file with the files that it inherits, and their names.
+    async fn files(&mut self, inherits: bool) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Fault> {
+        let mut files = BTreeMap::from([(self.shared.take().unwrap_or_default(), self.path.0.clone())]);
+        files.append(&mut self.attached);
+        if !inherits {
+            return Ok((files, Vec::new()));
+        }
+        let mut changed = self.cluster_state.changed();
+        let announced =
+            changed.wait_for(|()| !Inheritance::is_pending(self.cluster_state.roster().rows(), &self.name));
+        drop(timeout(Inheritance::PENDING_TIMEOUT, announced).await);
+        let roster = self.cluster_state.roster();
+        let (model, directory) = ((&self.name, self.version), self.path.inherited());
+        let inheritance = Inheritance::fetch(&self.mesh, roster.rows(), model, &files, &directory);
+        let inheritance = Box::pin(inheritance).await.map_err(fault_of)?;
+        let names = inheritance.as_ref().map(Inheritance::names).unwrap_or_default();
+        files.extend(inheritance.into_iter().flat_map(|inheritance| inheritance.files));
+        Ok((files, names))
+    }
+
+    /// Writes what has come. Begins with a look at what it is: nobody need send the rest of what is no model.
+    async fn flush(&mut self) -> Result<(), Fault> {
+        let bytes = self.buffer.split().freeze();
+        if self.shared.is_none() {
+            let head = &bytes[..bytes.len().min(HEAD_BYTES)];
+            let shared = received_path(head).map_err(|why| Fault::new(FaultCode::InvalidRequest, why))?;
+            self.shared = Some(shared);
+        }
+        let file = Arc::clone(&self.file);
+        let write = move || (&*file).write_all(&bytes).map_err(|error| error.to_string());
+        self.files.run(write).await.map_err(|error| not_written(&error))
+    }
+
+    /// Writes what has come, and reads the steps if the file is a text.
+    async fn read_steps(&mut self) -> Result<Vec<ModelName>, Fault> {
+        self.flush().await?;
+        let (shared, file) = (self.shared.clone().unwrap_or_default(), self.path.0.clone());
+        if shared == PIPELINE && SETTINGS.iter().any(|name| self.attached.contains_key(*name)) {
+            let text = "the last file of the body is a text, and no model: check the lengths in the query";
+            return Err(Fault::new(FaultCode::InvalidRequest, text));
+        }
+        let settings = self.attached.get(SETTINGS[0]).cloned();
+        let read = move || {
+            // Steps in attached settings must not escape the check of the caller's scope.
+            let attached = settings.and_then(|file| received_steps(PIPELINE, &file).ok()).unwrap_or_default();
+            Ok(received_steps(&shared, &file).map(|steps| [steps, attached].concat()))
+        };
+        let steps = self.files.run(read).await;
+        steps.map_err(|error| not_written(&error))?.map_err(|why| Fault::new(FaultCode::InvalidRequest, why))
+    }
+}
+
+impl ModelUpload for Upload {
+    fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            self.buffer.extend_from_slice(&bytes);
+            // A text of this length is no pipeline, and is rejected before its rest comes.
+            if self.buffer.len() < WRITTEN_AT_ONCE { Ok(()) } else { self.read_steps().await.map(drop) }
+        })
+    }
+
+    fn attach(&mut self, name: String, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            check_attached(&name)?;
+            let directory = self.path.attached();
+            let path = directory.join(&name);
+            self.attached.insert(name, path.clone());
+            let append = move || {
+                let file = disk::make_private_subdirectory(&directory).and_then(|()| {
+                    OpenOptions::new().append(true).create(true).mode(disk::SECRET_MODE).open(path)
+                });
+                file.and_then(|mut file| file.write_all(&bytes)).map_err(|error| error.to_string())
+            };
+            self.files.run(append).await.map_err(|error| not_written(&error))
+        })
+    }
+
+    fn step_models(&mut self) -> BoxFuture<'_, Result<Vec<ModelName>, Fault>> {
+        Box::pin(self.read_steps())
+    }
+
+    fn finish(mut self: Box<Self>, options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>> {
+        Box::pin(async move {
+            self.flush().await?;
+            let (files, inherited) = self.files(options.inherit).await?;
+            let files = Arc::new(files);
+            let hashed = Arc::clone(&files);
+            let manifest = on_thread(move || Manifest::of_files(&hashed)).await.and_then(|done| done);
+            let manifest =
+                manifest.map_err(|error| not_written(&FileWorkError::Failed(error.to_string())))?;
+            let push = Push {
+                name: self.name.clone(),
+                version: self.version,
+                by: Some(self.by.clone()),
+                manifest: Arc::new(manifest),
+                files,
+                validate: !options.force,
+            };
+            let roster = self.cluster_state.roster();
+            // Where one has no room, the next may.
+            let mut members = push.targets(roster.rows()).map_err(fault_of)?.into_iter().peekable();
+            let sent = loop {
+                let row = members.next().expect("there is one, and the last one's word counts");
+                let to = Destination { node: row.node, address: row.address };
+                match Box::pin(push.send(&self.mesh, to, |_| {})).await {
+                    Err(PushError::Refused(fault))
+                        if matches!(fault.code, FaultCode::LimitExceeded | FaultCode::Busy)
+                            && members.peek().is_some() => {}
+                    sent => break sent,
+                }
+            };
+            let result = sent.map_err(fault_of)?;
+            Ok(PushedModel {
+                name: self.name.to_string(),
+                version: result.version.to_string(),
+                manifest: result.manifest.to_string(),
+                inherited,
+            })
+        })
+    }
+}
+
+fn check_attached(name: &str) -> Result<(), Fault> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    let is_known =
+        name.rsplit_once('.').is_some_and(|(_, extension)| ATTACHED_EXTENSIONS.contains(&extension));
+    let is_usable =
+        name.len() <= ATTACHED_NAME_BYTES_MAX && !name.starts_with('.') && name.bytes().all(is_plain);
+    if SETTINGS.contains(&name) || (is_known && is_usable) {
+        return Ok(());
+    }
+    let name: String = name.chars().take(ATTACHED_NAME_BYTES_MAX).collect();
+    let text = format!(
+        "{name:?} cannot come with a model: send model.toml, config.pbtxt, or a .txt, .json or .jinja file whose \
+         name has only letters, digits, '.', '_' and '-'"
+    );
+    Err(Fault::new(FaultCode::InvalidRequest, text))
+}
+
+fn fault_of(error: PushError) -> Fault {
+    match error {
+        PushError::Refused(fault) => fault,
+        PushError::Lost(_) => Fault::new(FaultCode::Unreachable, error.to_string()),
+        PushError::File(_) => Fault::new(FaultCode::Internal, error.to_string()),
+    }
+}
+
+fn not_written(error: &FileWorkError) -> Fault {
+    Fault::new(FaultCode::Busy, format!("this gateway cannot store the upload: {error}"))
+}

@@ -1,0 +1,57 @@
+//! Gives the verdicts of requests and stations to the quality monitor, and words its warnings as diagnostics.
+
+mod saved;
+
+use std::sync::Arc;
+
+use lineside_client::subject;
+use lineside_gateway::{
+    Shared,
+    observe::{Prediction, PredictionObserver},
+};
+use lineside_member_config::Config;
+use lineside_records_quality::{Part, Quality, Warning};
+use lineside_station::Inspection;
+use lineside_wire::{Diagnostic, ModelVersion, Severity, image_check::Cause};
+use tokio::time::Instant;
+
+pub use self::saved::BaselineWriter;
+
+/// Counts the predictions of a gateway from now on. Stations count their own, as their PLC was told them.
+pub(crate) fn observe_requests(shared: &Shared, config: &Config) {
+    saved::restore(&shared.metrics.quality, config);
+    shared.observers.add(Arc::new(RequestObserver(shared.metrics.quality.clone())));
+}
+
+struct RequestObserver(Quality);
+
+impl PredictionObserver for RequestObserver {
+    fn observe(&self, prediction: &Prediction<'_>) {
+        let part = Part {
+            version: prediction.version,
+            verdict: prediction.verdict,
+            score: prediction.score,
+            near_limit: prediction.near_limit,
+        };
+        self.0.observe(prediction.model.as_str(), part, Instant::now());
+    }
+}
+
+/// The part of a station's inspection.
+pub fn part(inspection: &Inspection) -> Part {
+    let verdict = inspection.result.verdict();
+    let version = inspection.model_version.as_ref().and_then(|version| version.parse().ok());
+    let near = inspection.prediction.as_ref().and_then(|prediction| prediction.summary.near_limit);
+    let near_limit = near.or_else(|| Cause::of_message(&inspection.error.as_ref()?.message));
+    Part { version: version.map(ModelVersion), verdict, score: inspection.score, near_limit }
+}
+
+/// Bad parts are no fault of the cluster, which stays healthy.
+pub fn diagnostic(warning: &Warning) -> Diagnostic {
+    Diagnostic {
+        severity: Severity::Warning,
+        about: subject::QUALITY.to_owned(),
+        model: warning.model.parse().ok(),
+        message: warning.to_string(),
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the baselines of the quality monitor on disk, so that a NOK warning survives a restart.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use lineside_disk::FileWorker;
+use lineside_member_config::Config;
+use lineside_member_control::data_dir::state_directory;
+use lineside_records_quality::{Baseline, Quality, Warning};
+use lineside_wire::wall_clock;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Below the state directory.
+const FILE: &str = "quality.json";
+
+/// Many times the size with the most models and stations.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Interval of writes while parts come. A baseline changes slowly, and a warning is written at once.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    /// In seconds since 1970.
+    at: u64,
+    baselines: Vec<Baseline>,
+}
+
+/// Blocks. A damaged file is logged, and the baselines are learnt again.
+pub(super) fn restore(quality: &Quality, config: &Config) {
+    let path = path(config);
+    match read(&path) {
+        Ok(Some(Saved { at, baselines })) => {
+            quality.restore(baselines, Duration::from_secs(now().saturating_sub(at)), Instant::now());
+        }
+        Ok(None) => {}
+        Err(error) => tracing::warn!(path = %path.display(), %error, "the usual NOK shares are lost"),
+    }
+}
+
+/// Writes the baselines when they are due.
+pub struct BaselineWriter {
+    path: PathBuf,
+    files: FileWorker,
+    written_at: Instant,
+    /// How many warnings there were then.
+    warnings: usize,
+}
+
+impl BaselineWriter {
+    pub fn new(config: &Config) -> Self {
+        Self { path: path(config), files: FileWorker::default(), written_at: Instant::now(), warnings: 0 }
+    }
+
+    /// `warnings` are those of the last check.
+    pub async fn save(&mut self, quality: &Quality, warnings: &[Warning]) {
+        let is_due = self.written_at.elapsed() >= SAVE_INTERVAL && quality.has_judged_since(self.written_at);
+        if !is_due && warnings.len() == self.warnings {
+            return;
+        }
+        (self.written_at, self.warnings) = (Instant::now(), warnings.len());
+        let (path, saved) =
+            (self.path.clone(), Saved { at: now(), baselines: quality.baselines(self.written_at) });
+        let write = move || write(&path, &saved).map_err(|error| error.to_string());
+        if let Err(error) = self.files.run(write).await {
+            tracing::warn!(path = %self.path.display(), %error, "the usual NOK shares cannot be saved");
+        }
+    }
+}
+
+fn read(path: &Path) -> io::Result<Option<Saved>> {
+    lineside_disk::read(path, FILE_BYTES_MAX)?.map(|bytes| Ok(serde_json::from_slice(&bytes)?)).transpose()
+}
+
+fn write(path: &Path, saved: &Saved) -> io::Result<()> {
+    lineside_disk::write_whole(path, &serde_json::to_vec(saved)?, lineside_disk::SECRET_MODE)
+}
+
+fn path(config: &Config) -> PathBuf {
+    state_directory(config).join(FILE)
+}
+
+fn now() -> u64 {
+    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

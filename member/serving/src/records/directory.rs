@@ -1,0 +1,276 @@
+//! Reads the records of the whole cluster, for this member's gateway and for commands, and serves its own to the others.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use lineside_certs::roles;
+use lineside_disk::FileWorker;
+use lineside_gateway::{
+    records::{Counted, Found, RecordBackend, RecordsClient, Request, unknown_record},
+    worker_pool,
+};
+use lineside_member_control::cluster::state::ClusterState;
+use lineside_mesh::{Destination, Incoming, Mesh, Served};
+use lineside_records::{Page, RecordId, Series, Store, StoreError};
+use lineside_wire::{
+    Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, Standing, decode_part, wall_clock,
+};
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{
+    Recorder,
+    gateways::{self, KnownGateways},
+};
+
+/// Longest wait for a member's page or counts. A search takes a fraction of it, and the others' results wait this long
+/// for a member that has just died.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Longest time for a call over QUIC, which may carry a large image.
+const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The usual length of a record as JSON, by which a page is written in the worker pool or not.
+const RECORD_BYTES: usize = 1 << 10;
+
+/// How often the gateways of the member list are noted.
+const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+
+const DAY_S: u64 = 24 * 3600;
+
+pub struct Directory {
+    pub recorder: Arc<Recorder>,
+    own: NodeId,
+    cluster_state: Arc<ClusterState>,
+    mesh: Mesh,
+    gateways: ArcSwap<KnownGateways>,
+    gateways_file: PathBuf,
+}
+
+/// Answers `records.query` and `records.forward`.
+pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
+    Served::Later(Box::pin(async move {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let outcome = match decode_part(&call.params) {
+            Ok(request) if call.method == roles::RECORDS_QUERY => directory.call(request, deadline).await,
+            Ok(request) => directory.ask_here(&request, deadline).await,
+            Err(fault) => Err(fault),
+        };
+        match outcome {
+            Ok(bytes) => {
+                let mut payload = PayloadBuilder::new();
+                payload.push(bytes);
+                call.reply.answer(&Empty {}, None, payload);
+            }
+            Err(fault) => call.reply.fail(&fault, None),
+        }
+    }))
+}
+
+impl Directory {
+    /// Reads the known gateways from the state directory.
+    pub fn new(
+        recorder: Arc<Recorder>,
+        own: NodeId,
+        cluster_state: Arc<ClusterState>,
+        mesh: Mesh,
+        state_directory: PathBuf,
+    ) -> Arc<Self> {
+        let mut gateways_file = state_directory;
+        gateways_file.push(gateways::FILE);
+        let known = KnownGateways::read(&gateways_file).unwrap_or_else(|error| {
+            tracing::warn!(%error, path = %gateways_file.display(), "gateways that are away are forgotten");
+            KnownGateways::default()
+        });
+        let gateways = ArcSwap::from_pointee(known);
+        Arc::new(Self { recorder, own, cluster_state, mesh, gateways, gateways_file })
+    }
+
+    /// Keeps the known gateways current, and on disk. Never returns.
+    pub async fn follow_gateways(self: Arc<Self>) -> &'static str {
+        let (worker, mut written) = (FileWorker::default(), self.gateways.load_full());
+        loop {
+            let (is_on, days_max) = self.recorder.cluster_settings();
+            let today = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY_S;
+            let mut known = KnownGateways::clone(&self.gateways.load());
+            // A cluster that never recorded needs no file.
+            if is_on || !known.is_empty() {
+                known.note(self.cluster_state.roster().rows(), self.own, today);
+            }
+            known.forget(|node| self.cluster_state.is_revoked(node), days_max, today);
+            let known = Arc::new(known);
+            self.gateways.store(Arc::clone(&known));
+            if known != written {
+                let (list, path) = (Arc::clone(&known), self.gateways_file.clone());
+                match worker.run(move || list.write(&path).map_err(|error| error.to_string())).await {
+                    Ok(()) => written = known,
+                    Err(error) => tracing::debug!(%error, "the known gateways are not saved yet"),
+                }
+            }
+            sleep(NOTE_INTERVAL).await;
+        }
+    }
+
+    async fn ask_here(&self, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
+        let store = self.recorder.store().map_err(|why| Fault::new(FaultCode::Unreachable, why))?;
+        let read = read(store, request.clone(), self.recorder.is_recording());
+        let late = |_| Fault::new(FaultCode::Unreachable, "its disk did not respond in time");
+        timeout_at(deadline, read).await.map_err(late)?.map_err(fault)
+    }
+
+    async fn ask(&self, row: &MemberRow, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
+        if row.node == self.own {
+            self.ask_here(request, deadline).await
+        } else if row.state.parse().is_ok_and(Standing::is_present) {
+            let to = Destination { node: row.node, address: row.address };
+            RecordsClient::of_member(self.mesh.clone(), to).call(request, deadline).await
+        } else {
+            Err(Fault::new(FaultCode::Unreachable, "it is away"))
+        }
+    }
+
+    /// Asks the member that keeps a record.
+    async fn ask_owner(&self, id: &RecordId, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
+        let roster = self.cluster_state.roster();
+        let row = roster.rows().iter().find(|row| row.node.to_string() == id.member()).ok_or_else(|| {
+            Fault::new(FaultCode::MethodNotFound, "the member that keeps this record is not in the cluster")
+        })?;
+        self.ask(row, request, deadline).await.map_err(|mut fault| {
+            if fault.code == FaultCode::Unreachable {
+                fault.message =
+                    format!("{} keeps this record, and cannot be asked: {}", row.name, fault.message);
+            }
+            fault
+        })
+    }
+
+    /// Asks every member that may keep records, also those that are away, and `merge`s their responses.
+    async fn ask_all<T: Serialize>(
+        &self,
+        request: &Request,
+        deadline: Instant,
+        merge: impl FnOnce(Responses) -> T + Send + 'static,
+    ) -> Bytes {
+        let (roster, deadline) = (self.cluster_state.roster(), deadline.min(Instant::now() + SEARCH_TIMEOUT));
+        let asked = roster.rows().iter().filter(|row| may_keep_records(row)).map(async |row| {
+            let name = if row.name.is_empty() { row.node.to_string() } else { row.name.clone() };
+            let response = self.ask(row, request, deadline).await;
+            let log = |fault: &Fault| tracing::debug!(member = name, error = fault.message, "no records");
+            let response = response.inspect_err(log).ok();
+            (name, response)
+        });
+        let mut responses = join_all(asked).await;
+        responses.extend(self.gateways.load().unlisted(roster.rows()).into_iter().map(|name| (name, None)));
+        let bytes = responses.iter().filter_map(|(_, json)| json.as_ref()).map(Bytes::len).sum();
+        worker_pool::run(bytes, move || json(&merge(responses))).await
+    }
+}
+
+impl RecordBackend for Directory {
+    fn call(&self, request: Request, deadline: Instant) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        Box::pin(async move {
+            // Members that it does not know yet could not even be named.
+            if !self.cluster_state.is_complete() {
+                return Err(Fault::new(FaultCode::Unreachable, "this gateway is starting: try again"));
+            }
+            match &request {
+                Request::Search(search) => {
+                    search.validate().map_err(fault)?;
+                    let limit = search.limit;
+                    Ok(self.ask_all(&request, deadline, move |responses| merge_pages(responses, limit)).await)
+                }
+                Request::Series(query) => {
+                    let empty = Series::empty(query).map_err(fault)?;
+                    Ok(self.ask_all(&request, deadline, move |responses| add_series(responses, empty)).await)
+                }
+                Request::Get(id) | Request::Image(id) | Request::Correct(id, _) => {
+                    self.ask_owner(id, &request, deadline).await
+                }
+            }
+        })
+    }
+
+    fn register_metrics(&self, registry: &mut Registry) {
+        self.recorder.register_metrics(registry);
+    }
+}
+
+/// Each member's name, with its JSON if it responded.
+type Responses = Vec<(String, Option<Bytes>)>;
+
+fn may_keep_records(row: &MemberRow) -> bool {
+    row.state != Standing::Revoked.as_str() && row.member.as_ref().is_none_or(|member| member.gateway)
+}
+
+/// Returns what the members responded, and the sorted names of the others.
+fn split<T: serde::de::DeserializeOwned>(responses: Responses) -> (Vec<T>, Vec<String>) {
+    let (mut values, mut unreachable) = (Vec::new(), Vec::new());
+    for (name, json) in responses {
+        match json.and_then(|json| serde_json::from_slice(&json).ok()) {
+            Some(value) => values.push(value),
+            None => unreachable.push(name),
+        }
+    }
+    unreachable.sort();
+    (values, unreachable)
+}
+
+fn merge_pages(responses: Responses, limit: usize) -> Found {
+    let (pages, unreachable) = split::<Found>(responses);
+    let recording = pages.iter().any(|page| page.recording);
+    let pages = pages.into_iter().map(|Found { records, next, .. }| Page { records, next });
+    let Page { records, next } = Page::merge(pages, limit);
+    Found { records, next, unreachable, recording }
+}
+
+fn add_series(responses: Responses, mut sum: Series) -> Counted {
+    let (all, unreachable) = split::<Counted>(responses);
+    for Counted { step_ms, buckets, .. } in all {
+        sum.add(&Series { bucket_ms: step_ms, buckets });
+    }
+    Counted { step_ms: sum.bucket_ms, buckets: sum.buckets, unreachable }
+}
+
+async fn read(store: Option<&Store>, request: Request, recording: bool) -> Result<Bytes, StoreError> {
+    let counted = |Series { bucket_ms, buckets }| {
+        json(&Counted { step_ms: bucket_ms, buckets, unreachable: Vec::new() })
+    };
+    match (store, request) {
+        (None, Request::Search(_)) => Ok(json(&Found { recording, ..Found::default() })),
+        (None, Request::Series(query)) => Series::empty(&query).map(counted),
+        (None, Request::Get(_) | Request::Image(_) | Request::Correct(..)) => Err(StoreError::NotFound),
+        (Some(store), Request::Search(search)) => {
+            let Page { records, next } = store.search(*search).await?;
+            let found = Found { records, next, unreachable: Vec::new(), recording };
+            Ok(worker_pool::run(found.records.len() * RECORD_BYTES, move || json(&found)).await)
+        }
+        (Some(store), Request::Series(query)) => store.series(query).await.map(counted),
+        (Some(store), Request::Get(id)) => Ok(json(&store.get(&id).await?)),
+        (Some(store), Request::Image(id)) => Ok(store.image(&id).await?.1),
+        (Some(store), Request::Correct(id, correction)) => Ok(json(&store.correct(&id, correction).await?)),
+    }
+}
+
+fn json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("records are JSON").into()
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is given to map_err")]
+fn fault(error: StoreError) -> Fault {
+    let code = match error {
+        StoreError::NotFound => return unknown_record(),
+        StoreError::NoImage => FaultCode::MethodNotFound,
+        StoreError::Invalid(_) => FaultCode::InvalidParams,
+        StoreError::Busy => FaultCode::Busy,
+        StoreError::Closed => FaultCode::Unreachable,
+        StoreError::Storage(_) => FaultCode::Internal,
+    };
+    Fault::new(code, error.to_string())
+}

@@ -1,0 +1,58 @@
+//! Turns a prediction or a station's result into a record. Pure.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lineside_gateway::observe::Prediction;
+use lineside_records::{Durations, Failure, NewRecord};
+use lineside_station::Inspection;
+use lineside_wire::summary;
+
+pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewRecord {
+    let total_ms = millis(prediction.duration);
+    NewRecord {
+        time_ms: now_ms.saturating_sub(total_ms as u64),
+        station: None,
+        part: prediction.part.map(str::to_owned),
+        model: prediction.model.to_string(),
+        version: prediction.version.map(|version| version.to_string()),
+        verdict: prediction.verdict,
+        prediction: prediction.document.map(|(view, json)| summary::Prediction {
+            json: Bytes::copy_from_slice(json),
+            summary: view.summary(),
+        }),
+        error: prediction
+            .error
+            .map(|fault| Failure { code: fault.code.name().to_owned(), message: fault.message.clone() }),
+        durations: Durations { total_ms, inference_ms: None, image_wait_ms: None },
+        request_id: prediction.request_id.map(str::to_owned),
+        image: prediction.image.cloned(),
+    }
+}
+
+pub(super) fn of_inspection(inspection: &Inspection) -> NewRecord {
+    NewRecord {
+        time_ms: inspection.time_ms,
+        station: Some(inspection.station.clone()),
+        part: inspection.part.clone(),
+        model: inspection.model.clone(),
+        version: inspection.model_version.clone(),
+        verdict: inspection.result.verdict(),
+        prediction: inspection.prediction.clone(),
+        error: inspection
+            .error
+            .as_ref()
+            .map(|error| Failure { code: error.name.to_owned(), message: error.message.clone() }),
+        durations: Durations {
+            total_ms: millis(inspection.total),
+            inference_ms: inspection.inference.map(millis),
+            image_wait_ms: inspection.image_wait.map(millis),
+        },
+        request_id: None,
+        image: inspection.image.as_ref().map(|image| image.bytes.clone()),
+    }
+}
+
+fn millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1000.0
+}

@@ -1,0 +1,16 @@
+//! Keeps this member's inspection records, and finds those of the others.
+//!
+//! ```text
+//! the gateway's predictions ─┬─► recorder ─► store ─► metrics, problems
+//! a station's results ───────┘                 ▲
+//! any gateway ─► directory ────────────────────┴─ here, or by `records.forward`
+//! ```
+
+mod directory;
+mod entries;
+mod gateways;
+mod metrics;
+mod recorder;
+
+pub use directory::{Directory, serve};
+pub use recorder::Recorder;

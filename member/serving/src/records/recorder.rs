@@ -1,0 +1,219 @@
+//! Opens the store when the settings ask for records, and feeds it. Inference goes on without it.
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, UNIX_EPOCH},
+};
+
+use arc_swap::ArcSwap;
+use lineside_client::subject;
+use lineside_discovery::Discovery;
+use lineside_disk::FileWorker;
+use lineside_gateway::observe::{Prediction, PredictionObserver};
+use lineside_member_config::Config;
+use lineside_member_control::cluster::local_member::LocalMember;
+use lineside_records::{Member, NewRecord, Settings, Store};
+use lineside_station::{Inspection, StationConfig};
+use lineside_wire::{Diagnostic, Severity, wall_clock};
+use prometheus_client::registry::Registry;
+use tokio::{sync::watch, time::sleep};
+
+use super::{entries, metrics::Snapshot};
+
+/// The store's place below the data directory.
+const DIRECTORY: &str = "records";
+
+/// Interval of the check for problems, and of the attempts to open a store that did not open.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct Recorder {
+    directory: PathBuf,
+    member: Member,
+    config: watch::Receiver<Arc<Config>>,
+    /// Those in force: new ones only after the attempt to open the store for them.
+    settings: ArcSwap<Settings>,
+    /// Whether there was a store at the start.
+    has_earlier_records: bool,
+    store: OnceLock<Store>,
+    /// Why the store did not open.
+    failure: Mutex<Option<String>>,
+    /// Opens the store, one attempt at a time.
+    worker: FileWorker,
+    /// Records that came while the store was not open.
+    lost: AtomicU64,
+}
+
+impl Recorder {
+    /// Opens the store at once if it is needed, so that the first request is recorded.
+    pub fn new(local: &LocalMember, config: watch::Receiver<Arc<Config>>) -> Arc<Self> {
+        let state = local.state();
+        let directory = config.borrow().data_dir().join(DIRECTORY);
+        let recorder = Self {
+            has_earlier_records: Store::exists(&directory),
+            directory,
+            member: Member { id: state.node.to_string(), name: state.name.clone() },
+            config,
+            settings: ArcSwap::default(),
+            store: OnceLock::new(),
+            failure: Mutex::default(),
+            worker: FileWorker::default(),
+            lost: AtomicU64::new(0),
+        };
+        recorder.open();
+        recorder.take_settings();
+        Arc::new(recorder)
+    }
+
+    /// Follows the settings, and reports problems. Never returns.
+    pub async fn run(self: Arc<Self>, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
+        let mut config = self.config.clone();
+        let mut reported = None;
+        loop {
+            let problem = self.problem();
+            if problem != reported {
+                let diagnostics = problem.iter().map(|problem| Self::diagnostic(problem)).collect();
+                if let Some(state) = local.set_diagnostics(subject::RECORDS, diagnostics) {
+                    discovery.own(state);
+                }
+                reported = problem;
+            }
+            tokio::select! {
+                () = sleep(CHECK_INTERVAL) => {}
+                Ok(()) = config.changed() => {}
+            }
+            self.apply().await;
+        }
+    }
+
+    /// Puts the present settings in force.
+    pub(crate) async fn apply(self: &Arc<Self>) {
+        if self.needs_opening() {
+            let recorder = Arc::clone(self);
+            let open = move || {
+                recorder.open();
+                Ok(())
+            };
+            if let Err(error) = self.worker.run(open).await {
+                *self.failure() = Some(error.to_string());
+            }
+        } else {
+            *self.failure() = None;
+        }
+        self.take_settings();
+    }
+
+    /// Whether the settings ask for records here.
+    pub(super) fn is_recording(&self) -> bool {
+        let is_here =
+            |station: &StationConfig| [&self.member.name, &self.member.id].contains(&&station.member);
+        let config = self.config.borrow();
+        !config.records.models.is_empty()
+            || config.stations.iter().any(|station| station.record && is_here(station))
+    }
+
+    /// Whether the settings ask for records on any member, and for how many days they are kept.
+    pub(super) fn cluster_settings(&self) -> (bool, u32) {
+        let config = self.config.borrow();
+        let is_on = !config.records.models.is_empty() || config.stations.iter().any(|station| station.record);
+        (is_on, config.records.days_max)
+    }
+
+    fn needs_opening(&self) -> bool {
+        // Earlier records stay searchable, and expire, after recording is switched off.
+        self.store.get().is_none() && (self.has_earlier_records || self.is_recording())
+    }
+
+    fn take_settings(&self) {
+        let settings = Arc::new(self.config.borrow().records.clone());
+        let before = self.settings.swap(Arc::clone(&settings));
+        if let Some(store) = self.store.get().filter(|_| before != settings) {
+            store.configure(&settings);
+        }
+    }
+
+    /// Blocks.
+    fn open(&self) {
+        if !self.needs_opening() {
+            return;
+        }
+        let settings = self.config.borrow().records.clone();
+        let opened = Store::open(&self.directory, self.member.clone(), &settings);
+        let failure = opened.map(|store| drop(self.store.set(store))).err().map(|error| error.to_string());
+        let before = std::mem::replace(&mut *self.failure(), failure.clone());
+        if let Some(error) = failure.filter(|error| before.as_ref() != Some(error)) {
+            tracing::error!(error, "the store of records does not open: nothing is recorded");
+        }
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<String>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The store; `None` if this member has never recorded.
+    ///
+    /// # Errors
+    /// Why it does not open.
+    pub(super) fn store(&self) -> Result<Option<&Store>, String> {
+        match self.store.get() {
+            Some(store) => Ok(Some(store)),
+            None => self.failure().clone().map_or(Ok(None), Err),
+        }
+    }
+
+    /// Records a station's result, if its own table or its model asks for that.
+    pub(crate) fn inspected(&self, station: &StationConfig, inspection: &Inspection) {
+        if station.record || self.settings.load().includes(&station.model) {
+            self.submit(entries::of_inspection(inspection));
+        }
+    }
+
+    fn submit(&self, record: NewRecord) {
+        match self.store.get() {
+            Some(store) => store.submit(record),
+            None => _ = self.lost.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    fn problem(&self) -> Option<String> {
+        match self.store() {
+            Ok(store) => store?.health().problem,
+            Err(failure) => Some(format!("nothing is recorded: {failure}")),
+        }
+    }
+
+    fn diagnostic(problem: &str) -> Diagnostic {
+        let message = format!("records: {problem}");
+        Diagnostic { severity: Severity::Problem, about: subject::RECORDS.to_owned(), model: None, message }
+    }
+
+    pub(super) fn register_metrics(&self, registry: &mut Registry) {
+        if !matches!(self.store(), Ok(None)) {
+            let health = self.store.get().map(Store::health);
+            registry
+                .register_collector(Box::new(Snapshot { health, lost: self.lost.load(Ordering::Relaxed) }));
+        }
+    }
+
+    /// Writes what waits, and closes the store.
+    pub async fn close(&self) {
+        if let Some(store) = self.store.get() {
+            store.close().await;
+        }
+    }
+}
+
+impl PredictionObserver for Recorder {
+    fn observe(&self, prediction: &Prediction<'_>) {
+        if self.settings.load().includes(prediction.model.as_str()) {
+            let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+            self.submit(entries::of_prediction(
+                prediction,
+                u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            ));
+        }
+    }
+}

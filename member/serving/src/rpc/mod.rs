@@ -1,0 +1,5 @@
+//! The methods that this member serves to peers and commands.
+
+pub(crate) mod cluster_watch;
+pub mod mesh_adapters;
+pub mod service;

@@ -1,0 +1,172 @@
+//! Starts and stops this member's stations as its settings and the member list change, and reports their problems.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use lineside_client::subject;
+use lineside_discovery::Discovery;
+use lineside_gateway::GatewayRpc;
+use lineside_station::{Station, StationConfig};
+use tokio::{sync::watch, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    directory::{Directory, LocalStation},
+    inspector::GatewayInspector,
+    metrics::Tally,
+    observer::StationObserver,
+    placement::place,
+    problems,
+};
+use crate::records::Recorder;
+
+/// Interval of the checks of placement and problems. Each change of a problem is gossiped.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Interval at which other members are asked whether they run what the settings here say. A push takes less.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct Driver {
+    pub directory: Arc<Directory>,
+    pub discovery: Discovery,
+    /// A member without one runs no station, and only reports.
+    pub gateway: Option<GatewayRpc>,
+    /// There is one with each gateway.
+    pub recorder: Option<Arc<Recorder>>,
+}
+
+/// By name, each with the settings that it was started with.
+type Running = BTreeMap<String, (StationConfig, Station)>;
+
+impl Driver {
+    /// Runs until the member is `closing`, and then stops its stations.
+    pub async fn run(self, closing: CancellationToken) {
+        let (found, missing) = watch::channel(BTreeSet::new());
+        tokio::select! {
+            () = self.supervise(&closing, &missing) => {}
+            () = self.survey(&found) => {}
+        }
+    }
+
+    async fn supervise(&self, closing: &CancellationToken, missing: &watch::Receiver<BTreeSet<String>>) {
+        let mut running = Running::new();
+        let mut settings = self.directory.settings.clone();
+        while !closing.is_cancelled() {
+            // Before that, a second member with the same name may be unknown.
+            if self.directory.cluster_state.is_complete() {
+                self.reconcile(&mut running, &self.wanted()).await;
+                self.report(&missing.borrow());
+            }
+            tokio::select! {
+                () = sleep(CHECK_INTERVAL) => {}
+                Ok(()) = settings.changed() => {}
+                () = closing.cancelled() => {}
+            }
+        }
+        self.reconcile(&mut running, &[]).await;
+    }
+
+    fn wanted(&self) -> Vec<StationConfig> {
+        let (config, roster) = (self.directory.config(), self.directory.cluster_state.roster());
+        let own = self.directory.local.state().node;
+        let is_here =
+            |station: &&StationConfig| place(&station.member, roster.rows()).is_ok_and(|row| row.node == own);
+        config.stations.iter().filter(is_here).cloned().collect()
+    }
+
+    /// Leaves alone the stations whose settings are the same.
+    async fn reconcile(&self, running: &mut Running, wanted: &[StationConfig]) {
+        let (Some(gateway), Some(recorder)) = (&self.gateway, &self.recorder) else { return };
+        // All of them first: a new station may take over a port or a camera.
+        let outdated = running.extract_if(.., |_, (config, _)| !wanted.contains(config));
+        let stops: Vec<_> = outdated
+            .map(|(name, (_, station))| async move {
+                station.stop().await;
+                self.directory.stations().remove(&name);
+                tracing::info!(station = name, "a station stopped");
+            })
+            .collect();
+        join_all(stops).await;
+        for config in wanted {
+            if running.contains_key(&config.name) {
+                continue;
+            }
+            let inspector = GatewayInspector {
+                gateway: gateway.clone(),
+                cluster_state: Arc::clone(&self.directory.cluster_state),
+                config: Arc::new(config.clone()),
+            };
+            let quality = gateway.shared().metrics.quality.station(&config.name, &config.model);
+            let tally = Arc::new(Tally::new(quality));
+            // Its first part must find the store open.
+            recorder.apply().await;
+            let observer = StationObserver {
+                config: config.clone(),
+                tally: Arc::clone(&tally),
+                recorder: Arc::clone(recorder),
+            };
+            let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
+            let local =
+                LocalStation { handle: station.handle(), tally, model_problem: None, has_image_check: None };
+            self.directory.stations().insert(config.name.clone(), local);
+            running.insert(config.name.clone(), (config.clone(), station));
+            tracing::info!(station = config.name, model = config.model, "a station started");
+        }
+    }
+
+    /// `missing` are the stations that their members do not run.
+    fn report(&self, missing: &BTreeSet<String>) {
+        let Self { directory, discovery, gateway, .. } = self;
+        let (config, roster) = (directory.config(), directory.cluster_state.roster());
+        let mut diagnostics = Vec::new();
+        for station in &config.stations {
+            let found =
+                match (directory.stations().get_mut(&station.name), place(&station.member, roster.rows())) {
+                    (Some(local), _) => {
+                        let has_route =
+                            gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(&station.model));
+                        local.model_problem = problems::of_model(station, roster.models(), has_route);
+                        local.has_image_check = problems::has_image_check(station, roster.models());
+                        let status = local.status();
+                        diagnostics.extend(
+                            status.warnings.iter().map(|warning| problems::warning(station, warning)),
+                        );
+                        status.problems
+                    }
+                    (None, Err(problem)) => vec![problem],
+                    (None, Ok(_)) if missing.contains(&station.name) => {
+                        vec![problems::not_configured(station)]
+                    }
+                    (None, Ok(_)) => Vec::new(),
+                };
+            diagnostics.extend(found.iter().map(|problem| problems::diagnostic(station, problem)));
+        }
+        // Only the first few are shown.
+        diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
+        // The usual case, without the copy of the whole state that a change takes.
+        if diagnostics.is_empty()
+            && directory.local.state().diagnostics.iter().all(|own| own.about != subject::STATIONS)
+        {
+            return;
+        }
+        if let Some(state) = directory.local.set_diagnostics(subject::STATIONS, diagnostics) {
+            discovery.own(state);
+        }
+    }
+
+    /// Finds the stations whose members have other settings than this one. Never returns.
+    async fn survey(&self, found: &watch::Sender<BTreeSet<String>>) {
+        let mut before = BTreeSet::new();
+        loop {
+            sleep(SURVEY_INTERVAL).await;
+            let now = self.directory.missing_elsewhere().await;
+            // Twice in a row: a member that has just started has not started its stations yet.
+            found.send_replace(&now & &before);
+            before = now;
+        }
+    }
+}

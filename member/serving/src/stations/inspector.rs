@@ -1,0 +1,64 @@
+//! Sends a station's images through the gateway's inference service, with its failover, routes, metrics and log.
+
+use std::sync::Arc;
+
+use lineside_gateway::GatewayRpc;
+use lineside_member_control::cluster::state::ClusterState;
+use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse, StationConfig};
+use lineside_wire::{Fault, FaultCode, image_check};
+
+use super::problems;
+
+#[derive(Clone)]
+pub(super) struct GatewayInspector {
+    pub(super) gateway: GatewayRpc,
+    pub(super) cluster_state: Arc<ClusterState>,
+    pub(super) config: Arc<StationConfig>,
+}
+
+impl Inspector for GatewayInspector {
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>> {
+        let Self { gateway, cluster_state, config } = self.clone();
+        Box::pin(async move {
+            let InspectRequest { station, model, image, deadline, .. } = request;
+            let (version, prediction) =
+                gateway.inspect(&station, &model, image, deadline).await.map_err(classify)?;
+            let version = version.to_string();
+            if problems::is_inverted(&config, cluster_state.roster().models(), &version) {
+                let why = format!(
+                    "the model {model} says {} of a bad part: correct `pass` and `fail`",
+                    config.pass
+                );
+                return Err(InspectError::Failed(why));
+            }
+            Ok(ModelResponse { model_version: Some(version), prediction })
+        })
+    }
+}
+
+fn classify(fault: Fault) -> InspectError {
+    if image_check::failure_cause(&fault).is_some() {
+        return InspectError::ImageCheck(fault.message);
+    }
+    let Fault { code, message, .. } = fault;
+    match code {
+        FaultCode::ModelNotFound
+        | FaultCode::ModelUnavailable
+        | FaultCode::Draining
+        | FaultCode::Unreachable => InspectError::Unavailable(message),
+        FaultCode::Busy | FaultCode::RateLimited => InspectError::Overloaded(message),
+        FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning => InspectError::Deadline(message),
+        FaultCode::ParseError
+        | FaultCode::InvalidRequest
+        | FaultCode::InvalidParams
+        | FaultCode::MethodNotFound
+        | FaultCode::PermissionDenied
+        | FaultCode::LimitExceeded
+        | FaultCode::Cancelled
+        | FaultCode::ModelRejected
+        | FaultCode::SequenceLost
+        | FaultCode::InferenceFailed
+        | FaultCode::Lost
+        | FaultCode::Internal => InspectError::Failed(message),
+    }
+}

@@ -1,0 +1,130 @@
+//! Words the problems of stations for `status`. Pure.
+
+use lineside_client::subject;
+use lineside_station::StationConfig;
+use lineside_wire::{Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo};
+
+/// Longest message, in characters: it can quote a camera, and travels with the member's state.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// The diagnostic for one problem. Every member words it alike, so that `status` lists it once.
+pub(super) fn diagnostic(station: &StationConfig, problem: &str) -> Diagnostic {
+    Diagnostic {
+        severity: Severity::Problem,
+        about: subject::STATIONS.to_owned(),
+        model: station.model.parse().ok(),
+        message: format!("station {}: {problem}", station.name).chars().take(MESSAGE_CHARS_MAX).collect(),
+    }
+}
+
+/// The same for something that leaves the cluster healthy.
+pub(super) fn warning(station: &StationConfig, warning: &str) -> Diagnostic {
+    Diagnostic { severity: Severity::Warning, ..diagnostic(station, warning) }
+}
+
+/// The problem of a station that its member does not report.
+pub(super) fn not_configured(station: &StationConfig) -> String {
+    format!(
+        "its member {} does not run it: put the table into that member's settings, or upgrade that member",
+        station.member
+    )
+}
+
+/// Finds what keeps the cluster's `models` from giving a station verdicts, before a part shows it.
+pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route: bool) -> Option<String> {
+    let StationConfig { model: name, pass, fail, .. } = station;
+    let versions = || models.iter().filter(|model| model.name.as_str() == name);
+    let Some(model) = ready(station, models) else {
+        let loads_on_demand =
+            versions().filter_map(|model| model.engine.as_ref()).any(|engine| engine.on_demand);
+        return (!has_route && !loads_on_demand)
+            .then(|| format!("no node serves its model {name}: see `lineside models`"));
+    };
+    if !model.tasks.contains(&Task::Predict) {
+        return Some(format!(
+            "its model {name} takes no images: write a [predict] section into its model.toml"
+        ));
+    }
+    match verdicts(model)? {
+        [] => Some(format!("its model {name} gives no verdict: write [predict.verdict] into its model.toml")),
+        [first, second] if first == pass && second == fail => None,
+        words => Some(format!(
+            "its model {name} says {}: set `pass` and `fail` to these, in this order",
+            words.join(" or ")
+        )),
+    }
+}
+
+/// Whether the station's model has an image check; `None` while no node serves it.
+pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> Option<bool> {
+    ready(station, models).map(|model| model.image_limits().is_some())
+}
+
+fn ready<'a>(station: &StationConfig, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
+    let is_ready =
+        |model: &&ModelInfo| model.name.as_str() == station.model && model.state == ModelState::Ready;
+    models.iter().filter(is_ready).max_by_key(|model| model.version)
+}
+
+/// Whether this `version` of the station's model calls a bad part what the station takes for a good one.
+pub(super) fn is_inverted(station: &StationConfig, models: &[ModelInfo], version: &str) -> bool {
+    let ran = models
+        .iter()
+        .filter(|model| model.name.as_str() == station.model && model.version.to_string() == version);
+    ran.filter_map(verdicts).any(|words| words.get(1) == Some(&station.pass))
+}
+
+/// A model's words for pass and fail. `None` if the list has no room for such details.
+fn verdicts(model: &ModelInfo) -> Option<&[String]> {
+    let task = model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT)?;
+    Some(&task.output.as_ref()?.verdicts)
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{EngineInfo, TaskOutput, testing};
+
+    use super::*;
+
+    fn judging(words: &[&str]) -> ModelInfo {
+        let verdicts = words.iter().map(|word| (*word).to_owned()).collect();
+        let task = TaskInfo {
+            section: TaskInfo::PREDICT.to_owned(),
+            kind: String::new(),
+            settings: Vec::new(),
+            output: Some(TaskOutput { verdicts, ..TaskOutput::default() }),
+        };
+        let engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
+        ModelInfo {
+            tasks: vec![Task::Predict],
+            engine: Some(engine.into()),
+            ..testing::model("part", ModelState::Ready)
+        }
+    }
+
+    #[test]
+    fn only_the_version_that_ran_can_invert_a_verdict() {
+        let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
+        let swapped = [judging(&["NOK", "OK"])];
+        let version = swapped[0].version.to_string();
+        assert!(is_inverted(&station, &swapped, &version));
+        assert!(!is_inverted(&station, &swapped, "99"));
+        assert!(!is_inverted(&station, &[judging(&["OK", "NOK"])], &version));
+    }
+
+    #[test]
+    fn a_model_that_cannot_give_the_stations_verdicts_is_a_problem() {
+        let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
+        assert_eq!(of_model(&station, &[judging(&["OK", "NOK"])], false), None);
+        assert_eq!(of_model(&station, &[], true), None);
+        for (model, words) in [
+            (testing::model("other", ModelState::Ready), "no node serves"),
+            (testing::model("part", ModelState::Ready), "takes no images"),
+            (judging(&[]), "gives no verdict"),
+            (judging(&["NOK", "OK"]), "says NOK or OK"),
+            (judging(&["good", "bad"]), "says good or bad"),
+        ] {
+            assert!(of_model(&station, &[model], false).unwrap().contains(words), "{words}");
+        }
+    }
+}

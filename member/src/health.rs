@@ -1,0 +1,205 @@
+//! Health checks that take observation over time. Their results travel with this member's state as diagnostics.
+//!
+//! ```text
+//! roster ──► survey ─┬─► versions ──────┐
+//! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
+//! job store, webhooks ─► waiting_jobs ──┤
+//! folders, brokers ────► brokers ───────┤
+//! clock, secret files ► machine ────────┤
+//! failed dials ────────► network ───────┤
+//! upstreams and routes ► upstreams ─────┤
+//! verdicts ────────────► quality ───────┘
+//! ```
+//!
+//! This file is the driver; the modules are pure.
+
+mod machine;
+mod network;
+mod rejections;
+mod survey;
+mod upstreams;
+mod versions;
+mod waiting_jobs;
+
+use std::{sync::Arc, time::Duration};
+
+use lineside_certs::Clock;
+use lineside_client::subject;
+use lineside_discovery::Discovery;
+use lineside_disk::{FileWorker, secret};
+use lineside_gateway::{Services, upstream_report::UpstreamReport};
+use lineside_member_control::cluster::{brokers, local_member::LocalMember, state::ClusterState};
+use lineside_member_serving::quality;
+use lineside_mesh::AddressBook;
+use lineside_wire::{Diagnostic, ModelName, Severity, problem};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use crate::config::Config;
+use network::Unreachable;
+use rejections::Rejections;
+use survey::Survey;
+use versions::Differences;
+use waiting_jobs::WaitingJobs;
+
+/// Interval of the checks of models: short, so that few responses of two versions fall into one sample.
+const MODELS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval of the checks of jobs, each of which is a query of their store.
+const JOBS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval of the checks of upstreams. They send nothing, but each change of a message is gossiped.
+const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval of the checks of this machine, which read files.
+const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The parts of a member that the checks read and report to.
+pub(crate) struct HealthMonitor {
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) discovery: Discovery,
+    pub(crate) cluster_state: Arc<ClusterState>,
+    pub(crate) addresses: AddressBook,
+    pub(crate) clock: Clock,
+    /// The gateway, where there is one.
+    pub(crate) gateway: Option<Arc<Services>>,
+    /// Reads the state of the gateway's upstreams and routes.
+    pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
+    /// The settings in force.
+    pub(crate) settings: watch::Receiver<Arc<Config>>,
+}
+
+impl HealthMonitor {
+    /// Keeps this member's diagnostics up to date, until it is aborted.
+    pub(crate) async fn run(self) -> &'static str {
+        // Separate loops: a job store whose disk hangs must not stop the checks of models.
+        tokio::join!(
+            self.check_members(),
+            self.check_jobs(),
+            self.check_upstreams(),
+            self.check_quality(),
+            self.check_machine()
+        );
+        "the health monitor"
+    }
+
+    async fn check_members(&self) {
+        let mut differences = Differences::default();
+        let mut rejections = Rejections::default();
+        let mut unreachable = Unreachable::default();
+        let mut roster = self.cluster_state.roster();
+        let mut survey = Survey::of(roster.rows());
+        loop {
+            sleep(MODELS_INTERVAL).await;
+            let latest = self.cluster_state.roster();
+            if !Arc::ptr_eq(&latest, &roster) {
+                survey = Survey::of(latest.rows());
+                roster = latest;
+            }
+            let now = Instant::now();
+            self.publish(subject::VERSIONS, differences.check(&survey, now));
+            let last_dial = |node| self.addresses.failure(node);
+            self.publish(subject::NETWORK, unreachable.check(roster.rows(), last_dial, now));
+            if let Some(gateway) = &self.gateway {
+                self.publish(
+                    subject::REQUESTS,
+                    rejections.check(gateway.shared.request_counts(), &survey, now),
+                );
+                let hung = gateway
+                    .shared
+                    .timeouts
+                    .hung(now)
+                    .into_iter()
+                    .filter(|model| survey.0.contains_key(model));
+                self.publish(subject::TIMEOUTS, hung.map(hung_model).collect());
+            }
+        }
+    }
+
+    async fn check_jobs(&self) {
+        let Some(gateway) = &self.gateway else { return };
+        let mut waiting = WaitingJobs::default();
+        loop {
+            sleep(JOBS_INTERVAL).await;
+            let Some(jobs) = gateway.jobs() else { continue };
+            let webhooks = jobs.failing_webhooks().into_iter().map(|message| Diagnostic {
+                severity: Severity::Warning,
+                about: subject::WEBHOOKS.to_owned(),
+                model: None,
+                message,
+            });
+            self.publish(subject::WEBHOOKS, webhooks.collect());
+            self.publish(problem::BROKERS, brokers::diagnostics(&jobs.brokers()));
+            // The runner logs a store that fails; the last result stays.
+            let Ok(mut wanted) = jobs.waiting_models().await else { continue };
+            // Such jobs wait for their turn at a target, or for an upstream whose problem is reported already.
+            wanted.retain(|model| !gateway.shared.routing.covers(model));
+            let roster = self.cluster_state.roster();
+            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
+        }
+    }
+
+    async fn check_upstreams(&self) {
+        while self.gateway.is_some() {
+            sleep(UPSTREAMS_INTERVAL).await;
+            for (about, problems) in upstreams::problems(&(self.upstreams)()) {
+                self.publish(about, problems);
+            }
+        }
+    }
+
+    async fn check_quality(&self) {
+        let Some(gateway) = &self.gateway else { return };
+        let mut writer = quality::BaselineWriter::new(&self.settings.borrow());
+        loop {
+            let config = Arc::clone(&self.settings.borrow());
+            let warnings = gateway.shared.metrics.quality.check(&config.quality, Instant::now());
+            self.publish(subject::QUALITY, warnings.iter().map(quality::diagnostic).collect());
+            writer.save(&gateway.shared.metrics.quality, &warnings).await;
+            sleep(MODELS_INTERVAL).await;
+        }
+    }
+
+    async fn check_machine(&self) {
+        let worker = FileWorker::default();
+        loop {
+            self.publish(subject::CLOCK, Vec::from_iter(machine::clock(self.clock.behind())));
+            let mut files = self.settings.borrow().files();
+            if !files.is_empty() {
+                let empty = worker
+                    .run(move || Ok(files.into_iter().filter(|file| secret::is_empty(&file.path)).collect()));
+                files = empty.await.unwrap_or_default();
+            }
+            self.publish(subject::SECRETS, files.iter().map(machine::empty_file).collect());
+            sleep(MACHINE_INTERVAL).await;
+        }
+    }
+
+    fn publish(&self, about: &str, mut diagnostics: Vec<Diagnostic>) {
+        diagnostics.sort();
+        // As they are stored, or too long a list would never compare equal.
+        diagnostics.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
+        // The usual case, without the copy of the whole state that a change takes.
+        if self.local.state().diagnostics.iter().filter(|own| own.about == about).eq(&diagnostics) {
+            return;
+        }
+        if let Some(state) = self.local.set_diagnostics(about, diagnostics) {
+            self.discovery.own(state);
+        }
+    }
+}
+
+fn hung_model(model: ModelName) -> Diagnostic {
+    let message = format!(
+        "the last requests for {model} have all timed out on its nodes: the model hangs, or is slower than its callers' \
+         timeouts. Check its nodes with `lineside models`, and roll back a new version"
+    );
+    Diagnostic {
+        severity: Severity::Problem,
+        about: subject::TIMEOUTS.to_owned(),
+        model: Some(model),
+        message,
+    }
+}

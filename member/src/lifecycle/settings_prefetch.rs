@@ -1,0 +1,163 @@
+//! Fetches the revisions before a gateway opens, so that it knows from its first request on whether keys are required.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use lineside_certs::{Credentials, PeerIdentity};
+use lineside_member_control::{
+    cluster::clock_skew,
+    error::{FailureKind, MemberError, OrFail as _},
+    pushed_settings::{SettingsStore, relay::fetch},
+    roles::Roles,
+};
+use lineside_mesh::{Destination, Incoming, Mesh, MeshConfig, Outbound, Presence, Served, Service};
+use lineside_wire::{
+    ClusterId, Empty, Fault, FaultCode, Greeting, MembersResult, NodeId, PROTOCOL_VERSION, SettingsRevision,
+    Standing, decode_part, method,
+};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    config::{Config, ConfigSource},
+    lifecycle::bootstrap::{Bootstrap, IdentityOrigin},
+};
+
+/// Longest wait of a gateway that has just joined. The member that let it in answered a moment ago.
+const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest wait at any other start. After a power cut nobody may answer, and the line is waiting.
+const RETURNING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Longest wait for the connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Most members that are asked at once.
+const PEERS_MAX: usize = 8;
+
+/// The result of [`prefetch`].
+pub(crate) struct Prefetched {
+    pub(crate) store: SettingsStore,
+    /// The member's credentials, which the store shares.
+    pub(crate) credentials: Credentials,
+    /// The configuration to start with. Only `gateway.keys` may have changed: the relay applies the rest.
+    pub(crate) config: Config,
+}
+
+/// Opens the store, and asks other members for their revisions if this is a gateway that would answer without a key.
+///
+/// # Errors
+/// Keys have to be required, and that cannot be stored.
+pub(crate) async fn prefetch(
+    config: &Config,
+    roles: Roles,
+    source: &ConfigSource,
+    bootstrap: &Bootstrap,
+) -> Result<Prefetched, MemberError> {
+    let credentials = Credentials::new(Arc::clone(&bootstrap.identity), bootstrap.clock.clone());
+    let mut store =
+        SettingsStore::open(source.clone(), config, roles.gateway, credentials.clone(), Instant::now());
+    if bootstrap.origin == IdentityOrigin::Created {
+        store.set_founder();
+    }
+    let mut config = config.clone();
+    let is_joining = store.state().joining;
+    let is_open = config.gateway.keys == Config::default().gateway.keys;
+    if !roles.gateway || !is_open && !is_joining {
+        return Ok(Prefetched { store, credentials, config });
+    }
+    let peers = bootstrap.seeds.iter().chain(store.peers()).chain(&config.member.seeds);
+    let peers: Vec<_> = peers.copied().take(PEERS_MAX).collect();
+    let within = if is_joining { JOINING_TIMEOUT } else { RETURNING_TIMEOUT };
+    let fetched = ask_any(&credentials, &peers, within).await;
+    let is_synced = fetched.is_some();
+    fetched.into_iter().flatten().for_each(|revisions| store.receive(revisions));
+    store.update_guard(is_synced).or_fail(
+        FailureKind::Failed,
+        format!("cannot write to {}", config.data_dir().display()),
+        "free space, or choose another --data-dir",
+    )?;
+    // The relay tries again, and reports a failure.
+    drop(store.save());
+    if store.take_effects().reloads {
+        let loaded = source.load().or_fail(
+            FailureKind::Config,
+            "the settings changed during the start",
+            "start it again",
+        )?;
+        config.gateway.keys = loaded.config.gateway.keys;
+    }
+    Ok(Prefetched { store, credentials, config })
+}
+
+/// The revisions of each member that was asked.
+type Fetched = Vec<Vec<SettingsRevision>>;
+
+async fn ask_any(credentials: &Credentials, peers: &[SocketAddr], within: Duration) -> Option<Fetched> {
+    if peers.is_empty() {
+        return None;
+    }
+    let identity = credentials.identity();
+    let guest = Arc::new(Guest(identity.cluster()));
+    let mesh = Mesh::bind(MeshConfig::dialling(), credentials.clone(), guest.clone(), guest).ok()?;
+    let first = async {
+        let mut attempts: FuturesUnordered<_> =
+            peers.iter().map(|peer| ask(&mesh, *peer, identity.node())).collect();
+        loop {
+            if let Some(fetched) = attempts.next().await? {
+                return Some(fetched);
+            }
+        }
+    };
+    let fetched = timeout(within, first).await.ok().flatten();
+    let _closed = timeout(CLOSE_TIMEOUT, mesh.shutdown()).await;
+    fetched
+}
+
+async fn ask(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
+    let met = mesh.greet(address, None).await.ok()?;
+    let peer = Destination { node: met.identity.node, address };
+    match met.greeting.member?.settings {
+        Some(state) if state.joining => None,
+        Some(_) => Some(vec![fetch(mesh, peer).await?]),
+        // A member of an earlier release has no revisions, but knows the members that may.
+        None => {
+            let reply = mesh.call(peer, Outbound::new(method::CLUSTER_MEMBERS, Empty {})).await.ok()?;
+            let rows = decode_part::<MembersResult>(&reply.result).ok()?.members;
+            let others = rows
+                .iter()
+                .filter(|row| row.node != own && row.state.parse().is_ok_and(Standing::is_present));
+            let fetches = others
+                .take(PEERS_MAX)
+                .map(|row| fetch(mesh, Destination { node: row.node, address: row.address }));
+            // One that does not answer may be the only one with revisions.
+            join_all(fetches).await.into_iter().collect()
+        }
+    }
+}
+
+/// A caller that is no member yet, and serves nothing.
+struct Guest(ClusterId);
+
+impl Presence for Guest {
+    fn greeting(&self) -> Greeting {
+        Greeting {
+            protocol: PROTOCOL_VERSION,
+            cluster: self.0,
+            member: None,
+            clock_ms: clock_skew::clock_ms(),
+        }
+    }
+
+    fn met(&self, _peer: &PeerIdentity, _greeting: &Greeting, _remote: SocketAddr) {}
+
+    fn lost(&self, _node: NodeId) {}
+
+    fn gossip(&self, _from: NodeId, _packet: bytes::Bytes) {}
+}
+
+impl Service for Guest {
+    fn serve(&self, call: Incoming) -> Served {
+        call.reply.fail(&Fault::new(FaultCode::Unreachable, "this member is starting; try again"), None);
+        Served::Done
+    }
+}

@@ -1,0 +1,81 @@
+//! Collects the problems of this member that need a person, for its state and `lineside status`.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use lineside_brokers::{BrokerConfig, BrokerStatus};
+use lineside_client::subject;
+use lineside_discovery::Discovery;
+use lineside_gateway::Services;
+use lineside_member_control::{
+    authority::ca_worker::CaHandle,
+    cluster::{brokers, local_member::LocalMember},
+    models::SharingProblem,
+    replication::LocalServer,
+};
+use lineside_node::Node;
+use lineside_wire::problem;
+use tokio::time::{Instant, sleep};
+
+/// How often it is looked whether something has changed; the authority is looked at as often.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// The parts of a member that are asked for their problems.
+pub(crate) struct Problems {
+    /// Why the authority could not be read at the start. It is not looked at again then.
+    pub(crate) authority: Option<String>,
+    pub(crate) ca: Option<CaHandle>,
+    pub(crate) node: Option<Node>,
+    pub(crate) sharing: SharingProblem,
+    /// The gateway, where there is one.
+    pub(crate) gateway: Option<Arc<Services>>,
+    /// The brokers that the gateway was started with.
+    pub(crate) brokers: Vec<BrokerConfig>,
+    /// What keeps copies of jobs here, if the settings say so.
+    pub(crate) engine: Arc<LocalServer>,
+}
+
+impl Problems {
+    /// Tells what is wrong, and when it no longer is, until it is aborted.
+    pub(crate) async fn tell(self, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
+        loop {
+            let statuses =
+                self.gateway.as_ref().and_then(|gateway| Some(gateway.jobs()?.brokers())).unwrap_or_default();
+            // In one change: a push takes a member that says neither for well.
+            let changed = local.change(|state| {
+                state.problems = self.now(&statuses);
+                state.diagnostics.retain(|diagnostic| diagnostic.about != subject::CONNECTING);
+                state.diagnostics.extend(brokers::connecting(&self.brokers, &statuses));
+                state.diagnostics.sort();
+            });
+            if let Some(state) = changed {
+                discovery.own(state);
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn now(&self, statuses: &[BrokerStatus]) -> BTreeMap<String, String> {
+        let authority = self.authority.clone().or_else(|| self.ca.as_ref()?.problem());
+        let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
+            format!(
+                "its model repository is gone ({reason}): loaded models keep serving until this member is \
+                 restarted"
+            )
+        });
+        let copies = self.sharing.load().as_deref().cloned();
+        let named = [
+            (problem::AUTHORITY, authority),
+            (problem::MODELS, models),
+            (problem::COPIES, copies),
+            (problem::BROKERS, brokers::first_problem(statuses)),
+            (problem::JOBS, self.engine.problem(Instant::now()).or_else(|| self.jobs())),
+        ];
+        named.into_iter().filter_map(|(about, problem)| Some((about.to_owned(), problem?))).collect()
+    }
+
+    /// What keeps jobs from being copied, or may soon.
+    fn jobs(&self) -> Option<String> {
+        let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
+        Some(format!("job replication: {problem}"))
+    }
+}

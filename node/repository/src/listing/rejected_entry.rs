@@ -1,0 +1,48 @@
+//! An entry of the repository that is no model, with the reason.
+
+use std::path::{Component, PathBuf};
+
+use lineside_wire::ModelName;
+
+use crate::{foreign::Foreign, listing};
+
+/// Something in the repository that is no model, and why.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub struct RejectedEntry {
+    /// Its path within the repository.
+    pub path: PathBuf,
+    /// What is wrong and what to do.
+    pub reason: String,
+}
+
+impl RejectedEntry {
+    /// The name under which it is listed among the models; `None` for what is said of the whole repository.
+    pub fn listed_as(&self) -> Option<ModelName> {
+        let Some(Component::Normal(first)) = self.path.components().next() else { return None };
+        let first = first.to_string_lossy();
+        let stem = match Foreign::by_name(&first) {
+            Some((stem, _)) => stem,
+            None => first.strip_suffix(".toml").unwrap_or_else(|| listing::stem(&first)),
+        };
+        Self::name_for(stem).or_else(|| "unnamed".parse().ok())
+    }
+
+    /// A name that a model can have and that a person recognises, where enough of the letters are ASCII's.
+    pub(super) fn name_for(text: &str) -> Option<ModelName> {
+        let legal = |letter: char| match letter {
+            'ä' => "ae".to_owned(),
+            'ö' => "oe".to_owned(),
+            'ü' => "ue".to_owned(),
+            'Ä' => "Ae".to_owned(),
+            'Ö' => "Oe".to_owned(),
+            'Ü' => "Ue".to_owned(),
+            'ß' => "ss".to_owned(),
+            letter if letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_') => letter.to_string(),
+            _ => "-".to_owned(),
+        };
+        let name: String = text.chars().map(legal).collect();
+        let name = name.trim_start_matches('.').trim_matches('-');
+        name[..name.len().min(ModelName::BYTES_MAX)].parse().ok()
+    }
+}
