@@ -167,8 +167,17 @@ release:
     tests/release/run containers reproducible source arm
     {{ just_executable() }} bench gateway --instructions --check
 
+# The fuzz targets are a workspace of their own, with the product's versions of all dependencies.
+[private]
+fuzz-lock:
+    cp Cargo.lock tests/fuzz/Cargo.lock
+
+# Type-checks the fuzz targets. Needs a C++ compiler, and no nightly toolchain.
+fuzz-check: fuzz-lock
+    cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir target/fuzz --quiet
+
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
-fuzz seconds="60":
+fuzz seconds="60": fuzz-lock
     cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus camera records; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
