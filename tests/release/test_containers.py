@@ -127,6 +127,12 @@ def test_the_ca_host_runs_one_member_and_only_it_may_create_a_cluster() -> None:
         assert term == {"matchFields": [{"key": "metadata.name", "operator": operator, "values": ["north"]}]}
 
 
+def test_a_member_has_the_name_of_its_node_unless_that_is_turned_off() -> None:
+    for values, is_named in [([], True), (["nameFromNode=false"], False)]:
+        (container,) = chart(*values)["line-member"]["spec"]["template"]["spec"]["containers"]
+        assert ("--name=$(NODE_NAME)" in container["args"]) == is_named
+
+
 @pytest.mark.parametrize(
     ("value", "scheme"),
     [

@@ -3,9 +3,12 @@
 import base64
 import json
 
+import numpy as np
 import pytest
+import tritonclient.grpc as triton_grpc
 from servers import Mock
 from sites import SURE, addends, client_of, route, upstream
+from tritonclient.utils import InferenceServerException
 
 CHAT = {"model": "writer", "messages": [{"role": "user", "content": "a"}], "max_tokens": 1}
 PROMPT = {"text_input": "a", "max_tokens": 1}
@@ -104,6 +107,16 @@ def test_a_method(edge, tap, method):
     ways = [("/rpc", call | {"params": params}) for params in marked(METHODS[method])]
     ways += [("/rpc", call | {"local_only": True}), ("/rpc?local_only=1", call)]
     assert [way for way in ways if leaves(edge, tap, *way)] == []
+
+
+@pytest.mark.parametrize("mark", [{"parameters": {"local_only": True}}, {"headers": {"local_only": "1"}}])
+def test_grpc(edge, tap, mark):
+    inputs = [triton_grpc.InferInput(name, [1], "FP32").set_data_from_numpy(np.array([2], "f4")) for name in "ab"]
+    with triton_grpc.InferenceServerClient(edge.http) as client:
+        client.infer("sums", inputs)
+        with pytest.raises(InferenceServerException):
+            client.infer("sums", inputs, **mark)
+    assert tap.inferences == 1
 
 
 def test_an_image(edge, tap):
