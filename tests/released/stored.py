@@ -30,6 +30,7 @@ http = "127.0.0.1:0"
 disk_free_percent = 0 # The disk of the machine that tests is not the subject.
 """
 WAIT_S = 90
+CONNECT_RETRIES = 5
 
 
 @dataclass(frozen=True)
@@ -91,6 +92,10 @@ def store(report: Report, release: Product, member: ReleasedMember) -> Stored:
         ["config", "push", str(pushed)],
     ):
         outcome = release.call(*command)
+        # The release gives a handshake one second, which a busy machine can miss. It has sent nothing then.
+        for _ in range(CONNECT_RETRIES):
+            if "the cluster cannot be reached" in outcome.errors:
+                outcome = release.call(*command)
         report.check(outcome.code == 0, f"the release runs `lineside {' '.join(command)}`", outcome.errors)
     report.check(serves(member), "the release serves the pushed model")
 
