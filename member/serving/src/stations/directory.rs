@@ -190,7 +190,13 @@ impl Directory {
             };
             Fault::new(code, format!("station {station}: {error}"))
         })?;
-        Ok(json!(*inspection))
+        // An upstream's prediction can hold what JSON allows and `Value` does not, such as 1e999.
+        serde_json::to_value(&*inspection).map_err(|error| {
+            Fault::new(
+                FaultCode::InferenceFailed,
+                format!("station {station}: the prediction cannot be read: {error}"),
+            )
+        })
     }
 
     /// Sends a trigger once: a second one would inspect another part.
