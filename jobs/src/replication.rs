@@ -10,7 +10,7 @@
 
 mod address;
 mod copies;
-#[cfg_attr(not(feature = "replication"), path = "engine/disabled.rs")]
+#[cfg_attr(not(feature = "replication"), path = "replication/disabled.rs")]
 mod nats;
 mod replicator;
 mod rules;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lineside_wire::ClusterId;
 
-use super::{ReplicaStore, ReplicationError, ReplicationStatus, NO_REPLICATION, NatsConfig, Record, Reply};
+use super::{NO_REPLICATION, NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply};
 
 pub(super) struct Nats;
 
