@@ -54,7 +54,9 @@ impl Model {
         }
         fs::write(folder.join("model.toml"), format!("[generate]\ncache_bytes_max = {}\n", self.cache_bytes))
             .unwrap();
-        cluster.start(Plan::up("press")).await;
+        // The gateway shortens a longer patience to this.
+        let deadline_max = format!("{}s", PATIENCE.as_secs());
+        cluster.start(Plan::up("press").set("gateway.deadline_max", deadline_max)).await;
         cluster.formed().await;
         cluster
     }
