@@ -18,7 +18,6 @@ mod cache;
 mod entries;
 mod graph;
 mod header;
-mod onnx;
 mod rope;
 #[cfg(test)]
 mod tests;

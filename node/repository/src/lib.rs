@@ -46,7 +46,6 @@ mod listing;
 pub mod load_check;
 mod local;
 pub mod policy;
-pub mod protobuf;
 mod replicas;
 pub mod scan;
 pub mod settings;

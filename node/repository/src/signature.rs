@@ -8,9 +8,8 @@ use std::{
     path::Path,
 };
 
+use lineside_onnx::protobuf;
 use lineside_wire::{Datatype, TensorSpec};
-
-use crate::protobuf;
 
 /// Field numbers of `onnx.proto`.
 const MODEL_GRAPH: u64 = 7;

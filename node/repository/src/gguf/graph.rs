@@ -13,16 +13,17 @@ mod product;
 
 use std::{collections::BTreeSet, slice};
 
+use lineside_onnx::{
+    Attribute::{Float, Int},
+    FLOAT, INT64,
+    Length::{Is, Varies},
+    MICROSOFT, OnnxGraph,
+};
+
 use super::{
     GgufError, WEIGHTS,
     architecture::{Architecture, Family, Scales},
     header::{Header, Tensor},
-    onnx::{
-        Attribute::{Float, Int},
-        FLOAT, INT64,
-        Length::{Is, Varies},
-        MICROSOFT, OnnxGraph,
-    },
     rope::Rope,
 };
 use product::{Matrix, Storage};
@@ -74,7 +75,7 @@ pub(super) fn plan(header: &Header, model: &Architecture) -> Result<Plan, GgufEr
             "its tensor {name:?} does not belong to the family {family}"
         )));
     }
-    Ok(Plan { model: graph.into_model(), pieces, bytes: end, vocabulary })
+    Ok(Plan { model: graph.into_model("gguf", &[MICROSOFT], &[]), pieces, bytes: end, vocabulary })
 }
 
 struct Planner<'a> {

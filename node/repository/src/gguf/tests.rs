@@ -306,7 +306,7 @@ fn products_of_one_input_are_fused_unless_they_are_stored_differently() {
     let architecture = Architecture::of(&header).unwrap();
     let count = |header: &Header, operator: &str| {
         let model = graph::plan(header, &architecture).unwrap().model;
-        let field = crate::protobuf::message(4, operator.as_bytes());
+        let field = lineside_onnx::protobuf::message(4, operator.as_bytes());
         model.windows(field.len()).filter(|bytes| *bytes == field).count() as u64
     };
     let fused = count(&header, "MatMulNBits");

@@ -1,7 +1,7 @@
 //! Graphs as the converters build them, reduced to the fields that the scan reads.
 
 use super::{labels::CLASSES_MAX, *};
-use crate::protobuf::{message, varint};
+use lineside_onnx::protobuf::{message, varint};
 
 fn text(field: u64, text: &str) -> Vec<u8> {
     message(field, text.as_bytes())

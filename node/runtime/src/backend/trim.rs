@@ -4,7 +4,7 @@
 //! weights into others, and leaves their inputs behind: then they have no value any more, and the model does not run without
 //! them. No operator uses them. So an optimised graph takes what the model takes, and nothing else.
 
-use lineside_node_repository::protobuf::{fields, varint};
+use lineside_onnx::protobuf::{fields, varint};
 
 /// The field of a model that holds its graph.
 const GRAPH: u64 = 7;

@@ -2,14 +2,15 @@
 
 use std::slice;
 
+use lineside_onnx::{
+    Attribute::{Float, Int},
+    FLOAT, INT32, INT64, MICROSOFT,
+};
+
 use super::{Piece, Planner};
 use crate::gguf::{
     GgufError,
     architecture::{Architecture, Attention},
-    onnx::{
-        Attribute::{Float, Int},
-        FLOAT, INT32, INT64, MICROSOFT,
-    },
     rope::{FACTOR_TENSORS, Rope},
 };
 

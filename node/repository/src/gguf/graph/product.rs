@@ -3,16 +3,13 @@
 //! A decode step reads every weight once, so its time follows their bytes and the number of operators. Matrices with the same
 //! input are therefore stacked into one, and integers of 4 bits stay in 4 bits.
 
-use super::{BLOCK, Piece, Planner};
-use crate::gguf::{
-    GgufError, WEIGHTS,
-    blocks::BlockFormat,
-    header::Tensor,
-    onnx::{
-        Attribute::{Float, Int, Ints},
-        FLOAT, MICROSOFT, UINT8,
-    },
+use lineside_onnx::{
+    Attribute::{Float, Int, Ints},
+    FLOAT, MICROSOFT, UINT8,
 };
+
+use super::{BLOCK, Piece, Planner};
+use crate::gguf::{GgufError, WEIGHTS, blocks::BlockFormat, header::Tensor};
 
 /// How the graph holds a matrix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
-use lineside_node_repository::protobuf::{Field, fields, head_of_field, message, read, varint};
+use lineside_onnx::protobuf::{Field, fields, head_of_field, message, read, varint};
 
 // Numbers of ONNX's fields.
 const MODEL_GRAPH: u64 = 7;

@@ -1,50 +1,55 @@
-//! Writes an ONNX model, field by field. The weights lie in a file beside it.
+//! Writes an ONNX model, field by field.
 
-use crate::protobuf::{message, varint};
+use crate::protobuf::{head_of_field, message, varint};
 
-/// ONNX's numbers of element types.
-pub(super) const FLOAT: u64 = 1;
-pub(super) const UINT8: u64 = 2;
-pub(super) const INT32: u64 = 6;
-pub(super) const INT64: u64 = 7;
+/// The element type of 32-bit floats.
+pub const FLOAT: u64 = 1;
+/// That of bytes.
+pub const UINT8: u64 = 2;
+/// That of 32-bit integers.
+pub const INT32: u64 = 6;
+/// That of 64-bit integers.
+pub const INT64: u64 = 7;
 
 /// The version of ONNX's form, and that of its operators.
 const IR_VERSION: u64 = 8;
 const OPSET: u64 = 17;
 
 /// The operators of ONNX Runtime's own.
-pub(super) const MICROSOFT: &str = "com.microsoft";
+pub const MICROSOFT: &str = "com.microsoft";
 
-/// A length: a number, or a name where it varies.
+/// The length of a dimension.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Length {
+pub enum Length {
+    /// Fixed.
     Is(u64),
+    /// Dynamic, with its name.
     Varies(&'static str),
 }
 
 /// An attribute of a node.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Attribute {
+pub enum Attribute {
+    /// An integer.
     Int(i64),
+    /// A list of integers.
     Ints(&'static [u64]),
+    /// A float.
     Float(f32),
+    /// A string.
+    Text(&'static str),
 }
 
 /// A graph that grows node by node.
 #[derive(Debug, Default)]
-pub(super) struct OnnxGraph {
+pub struct OnnxGraph {
     fields: Vec<u8>,
     nodes: u64,
 }
 
 impl OnnxGraph {
     /// Adds a node with one output, and gives that its name.
-    pub(super) fn node(
-        &mut self,
-        operator: &str,
-        inputs: &[&str],
-        attributes: &[(&str, Attribute)],
-    ) -> String {
+    pub fn node(&mut self, operator: &str, inputs: &[&str], attributes: &[(&str, Attribute)]) -> String {
         self.nodes += 1;
         let output = format!("{operator}.{}", self.nodes);
         self.node_with(operator, "", inputs, &[&output], attributes);
@@ -52,7 +57,7 @@ impl OnnxGraph {
     }
 
     /// Adds a node of any domain with named outputs.
-    pub(super) fn node_with(
+    pub fn node_with(
         &mut self,
         operator: &str,
         domain: &str,
@@ -69,6 +74,7 @@ impl OnnxGraph {
                 Attribute::Ints(values) => {
                     values.iter().flat_map(|value| number(8, *value)).chain(number(20, 7)).collect()
                 }
+                Attribute::Text(value) => [text(4, value), number(20, 3)].concat(),
                 // The field `f` has four bytes.
                 Attribute::Float(value) => {
                     [varint(2 << 3 | 5), value.to_le_bytes().to_vec(), number(20, 1)].concat()
@@ -81,7 +87,7 @@ impl OnnxGraph {
     }
 
     /// Adds a constant of a few whole numbers.
-    pub(super) fn integers(&mut self, name: &str, element: u64, dims: &[u64], values: &[i64]) {
+    pub fn integers(&mut self, name: &str, element: u64, dims: &[u64], values: &[i64]) {
         let bytes = values.iter().flat_map(|value| {
             let length = if element == INT32 { 4 } else { 8 };
             value.to_le_bytes().into_iter().take(length)
@@ -90,22 +96,31 @@ impl OnnxGraph {
     }
 
     /// Adds a floating-point scalar, and returns its name.
-    pub(super) fn scalar(&mut self, value: f32) -> String {
+    pub fn scalar(&mut self, value: f32) -> String {
         self.nodes += 1;
         let name = format!("scalar.{}", self.nodes);
         self.constant(&name, FLOAT, &[], &message(9, &value.to_le_bytes()));
         name
     }
 
+    /// Adds a list of 64-bit integers, such as a shape, and returns its name.
+    pub fn list(&mut self, values: &[i64]) -> String {
+        self.nodes += 1;
+        let name = format!("list.{}", self.nodes);
+        self.integers(&name, INT64, &[values.len() as u64], values);
+        name
+    }
+
+    /// Adds a constant of little-endian floats, and returns its name.
+    pub fn floats(&mut self, dims: &[u64], bytes: &[u8]) -> String {
+        self.nodes += 1;
+        let name = format!("floats.{}", self.nodes);
+        self.constant(&name, FLOAT, dims, &message(9, bytes));
+        name
+    }
+
     /// Adds a constant whose bytes lie in the file beside the model, and gives how many they are.
-    pub(super) fn external(
-        &mut self,
-        name: &str,
-        element: u64,
-        dims: &[u64],
-        file: &str,
-        offset: u64,
-    ) -> u64 {
+    pub fn external(&mut self, name: &str, element: u64, dims: &[u64], file: &str, offset: u64) -> u64 {
         let bytes = dims.iter().product::<u64>() * if element == FLOAT { 4 } else { 1 };
         let entry = |key: &str, value: &str| message(13, &[text(1, key), text(2, value)].concat());
         let place = [
@@ -124,25 +139,29 @@ impl OnnxGraph {
         self.fields.extend(message(5, &tensor.concat()));
     }
 
-    pub(super) fn input(&mut self, name: &str, element: u64, shape: &[Length]) {
+    /// Declares an input.
+    pub fn input(&mut self, name: &str, element: u64, shape: &[Length]) {
         self.fields.extend(message(11, &value(name, element, shape)));
     }
 
-    pub(super) fn output(&mut self, name: &str, element: u64, shape: &[Length]) {
+    /// Declares an output, which a node must have by that name.
+    pub fn output(&mut self, name: &str, element: u64, shape: &[Length]) {
         self.fields.extend(message(12, &value(name, element, shape)));
     }
 
-    /// The bytes of a model with this graph.
-    pub(super) fn into_model(self) -> Vec<u8> {
+    /// The bytes of a model with this graph. `domains` are those of its operators besides ONNX's own.
+    #[must_use]
+    pub fn into_model(self, name: &str, domains: &[&str], metadata: &[(&str, String)]) -> Vec<u8> {
         let opset = |domain: &str, version| message(8, &[text(1, domain), number(2, version)].concat());
-        [
-            number(1, IR_VERSION),
-            text(2, "lineside"),
-            message(7, &[text(2, "gguf"), self.fields].concat()),
-            opset("", OPSET),
-            opset(MICROSOFT, 1),
-        ]
-        .concat()
+        let name = text(2, name);
+        let head = head_of_field(7, name.len() + self.fields.len());
+        let mut parts =
+            vec![number(1, IR_VERSION), text(2, "lineside"), head, name, self.fields, opset("", OPSET)];
+        parts.extend(domains.iter().map(|domain| opset(domain, 1)));
+        parts.extend(
+            metadata.iter().map(|(key, value)| message(14, &[text(1, key), text(2, value)].concat())),
+        );
+        parts.concat()
     }
 }
 

@@ -4,7 +4,9 @@ use std::ops::Range;
 
 /// A field of a protobuf message, by where it lies.
 pub struct Field {
+    /// Its field number.
     pub number: u64,
+    /// With its key.
     pub whole: Range<usize>,
     /// Of a field with a length.
     pub body: Option<Range<usize>>,
