@@ -355,6 +355,10 @@ impl Fnv {
             let settings =
                 task.settings.iter().flat_map(|setting| [&setting.key, &setting.value, &setting.origin]);
             [&task.section, &task.kind].into_iter().chain(settings).for_each(|text| self.text(text));
+            // It names the graph's hash, and so stands for `missed_defects_unknown`. Released members have none.
+            if !task.teaching_report.is_empty() {
+                self.text(&task.teaching_report);
+            }
             // Labels can change where no setting shows it: in their file, or behind the end of a truncated value.
             if let Some(output) = &task.output {
                 [&output.labels_hash, &output.scores].into_iter().for_each(|text| self.text(text));

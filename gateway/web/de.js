@@ -72,6 +72,8 @@ export default {
   overview: "Übersicht",
   station: "Station",
   stations: "Stationen",
+  missedDefectsUnknown: "Ohne Schlechtteile eingelernt: Über unerkannte Fehler ist nichts bekannt.",
+  teachingReport: "Bericht zum Einlernen",
   nokThisHour: "NOK, letzte Stunde",
   lastMinutes: (n) => `NOK, letzte ${n} min`,
   hourAgo: "vor 1 Stunde",

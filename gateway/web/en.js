@@ -89,6 +89,8 @@ const en = {
   overview: "Overview",
   station: "Station",
   stations: "Stations",
+  missedDefectsUnknown: "Taught without bad images: nothing is known about missed defects.",
+  teachingReport: "Teaching report",
   nokThisHour: "NOK, last hour",
   lastMinutes: (/** @type {number} */ n) => `NOK, last ${n} min`,
   hourAgo: "1 hour ago",

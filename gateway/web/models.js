@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { byName, isPresent, modelState, serves } from "./health.js";
 import { call, changed, link, may, news } from "./live.js";
 import { snippets } from "./snippets.js";
+import { areMissedDefectsUnknown, teachingReport } from "./tasks.js";
 import { trend } from "./trend.js";
 import { tryIt } from "./try.js";
 import { isArriving, samplesOffer, uploadResult, uploader } from "./upload.js";
@@ -107,10 +108,12 @@ function details(name, versions) {
     ),
     uploadResult(name),
     reason && h("p", { class: "finding" }, reason),
+    areMissedDefectsUnknown(name) && h("p", { class: "finding" }, t.missedDefectsUnknown),
     trouble(shown.changes),
     trouble(error),
     trend(name, versions.some((model) => model.tasks?.includes("predict"))),
     info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
+    info && teachingReport(info) && h("section", { key: "report", class: "panel" }, h("h3", null, t.teachingReport), h("pre", { class: "report", lang: "en", tabindex: 0 }, teachingReport(info))),
     h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     h("section", { key: "about", class: "panel about" }, about(name)),
     info && isServed && h("section", { key: "code", class: "panel" }, h("h3", null, t.fromPrograms), snippets(info)),

@@ -8,6 +8,7 @@ import { loginHint } from "./login.js";
 import { getRecords, partsLink, tile, unreachable } from "./records.js";
 import { resource } from "./resource.js";
 import { layersOf, requestLayers } from "./trend.js";
+import { areMissedDefectsUnknown } from "./tasks.js";
 import { samplesOffer, uploader } from "./upload.js";
 import { command, trouble } from "./widgets.js";
 import * as words from "./words.js";
@@ -152,6 +153,7 @@ function card(subject, hasImages) {
       word && h("strong", null, word),
       isStation && h("span", { class: "small" }, t.station, " · ", h("a", { href: modelLink(model) }, model)),
     ),
+    areMissedDefectsUnknown(model) && h("p", { class: "small" }, t.missedDefectsUnknown),
     h(
       "div",
       { class: "numbers" },

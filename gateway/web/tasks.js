@@ -1,9 +1,10 @@
 /** What a model's task takes, and example inputs for it. */
 
+import { serves } from "./health.js";
 import { news } from "./live.js";
 
 /** @typedef {{section: string, task: string, media: string, path: string, example: string}} TaskSpec */
-/** @typedef {{section: string, kind: string, settings?: {key: string, value: string}[]}} Task */
+/** @typedef {{section: string, kind: string, settings?: {key: string, value: string}[], output?: {missed_defects_unknown?: boolean}, teaching_report?: string}} Task */
 
 export const TEXT = "Maria from Bosch says that the bearing is hot";
 export const QUERY = "Why does the spindle overheat?";
@@ -28,6 +29,15 @@ const setting = (model, key) => tasksOf(model).flatMap((task) => task.settings ?
 
 /** @param {import("./live.js").Model} model */
 export const hasHeatmap = (model) => setting(model, "predict.heatmap_output").startsWith('"');
+
+/** Whether the newest version that serves was taught without bad images. @param {string} name */
+export function areMissedDefectsUnknown(name) {
+  const newest = news.models.filter((model) => model.name === name && serves(model)).sort((a, b) => Number(b.version) - Number(a.version))[0];
+  return Boolean(newest) && tasksOf(newest).some((task) => task.output?.missed_defects_unknown);
+}
+
+/** Empty for a model that was not taught. @param {import("./live.js").Model} model */
+export const teachingReport = (model) => tasksOf(model).map((task) => task.teaching_report ?? "").join("");
 
 /**
  * One row that a tabular model takes: a record if its columns have names, else an array.

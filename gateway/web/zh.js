@@ -68,6 +68,8 @@ export default {
   overview: "概览",
   station: "工位",
   stations: "工位",
+  missedDefectsUnknown: "示教时未使用不良品图像：漏检情况未知。",
+  teachingReport: "示教报告",
   nokThisHour: "NOK，最近一小时",
   lastMinutes: (n) => `NOK，最近 ${n} 分钟`,
   hourAgo: "1 小时前",

@@ -44,6 +44,8 @@ pub struct Status {
     pub warnings: Vec<String>,
     /// Whether its model has an image check. `None` while that is not known.
     pub image_check: Option<bool>,
+    /// Whether its model was taught without bad images.
+    pub missed_defects_unknown: bool,
 }
 
 /// A station's camera.
@@ -134,6 +136,7 @@ impl Status {
             problems,
             warnings,
             image_check: None,
+            missed_defects_unknown: false,
         }
     }
 }

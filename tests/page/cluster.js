@@ -1,7 +1,7 @@
 /** Members on this machine: real processes of the binary that was just built. */
 
 import { spawn, execFileSync } from "node:child_process";
-import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { appendFileSync, cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 
 export const ROOT = resolve(import.meta.dirname, "../..");
@@ -42,6 +42,10 @@ export class Cluster {
     // What a model calls things is its own affair, and must stay text.
     const settings = join(this.home, "models/marks/model.toml");
     writeFileSync(settings, readFileSync(settings, "utf8").replace('"mark"', `'<img src=x onerror="alert(1)">'`));
+    // One more entry of ONNX metadata, by which it counts as taught without bad images.
+    const field = (key, bytes) => Buffer.concat([Buffer.from([key, bytes.length]), Buffer.from(bytes)]);
+    const entry = Buffer.concat([field(0x0a, "lineside.teaching.bad_images"), field(0x12, "0")]);
+    appendFileSync(join(this.home, "models/anomaly/model.onnx"), field(0x72, entry));
   }
 
   /**

@@ -77,6 +77,16 @@ test("an anomaly detector shows its score and its heat map", async () => {
   await shot(page, "anomaly");
 });
 
+test("a model that was taught without bad images says so, on its page and in the overview", async () => {
+  const unknown = "nothing is known about missed defects";
+  await go(page, "models/anomaly");
+  await page.getByRole("article", { name: "anomaly" }).getByText(unknown).waitFor();
+  await page.getByRole("heading", { name: "Teaching report" }).waitFor();
+  await go(page, "overview");
+  await page.getByRole("article", { name: "anomaly" }).getByText(unknown).waitFor();
+  assert.equal(await page.getByText(unknown).count(), 1);
+});
+
 test("polygons, visible keypoints and rotated boxes are drawn, and a cut list says so", async () => {
   await go(page, "models/marks");
   await page.getByRole("article", { name: "marks" }).locator(".try .drop").waitFor();

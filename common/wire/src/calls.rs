@@ -590,4 +590,11 @@ impl ModelInfo {
     pub fn image_limits(&self) -> Option<ImageLimits> {
         self.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.image_check)
     }
+
+    /// Whether it was taught without bad images.
+    #[must_use]
+    pub fn missed_defects_unknown(&self) -> bool {
+        let outputs = self.engine.iter().flat_map(|engine| &engine.tasks).flat_map(|task| &task.output);
+        outputs.into_iter().any(|output| output.missed_defects_unknown)
+    }
 }

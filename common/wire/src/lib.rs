@@ -46,6 +46,7 @@ mod strict;
 pub mod summary;
 mod task;
 mod task_spec;
+pub mod teaching;
 mod tensor;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

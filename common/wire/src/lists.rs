@@ -108,12 +108,13 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
 
 fn drop_task_settings(model: &mut ModelInfo) {
     for task in model.engine.iter_mut().flat_map(|engine| &mut engine.tasks) {
-        task.settings = Vec::new();
+        (task.settings, task.teaching_report) = Default::default();
     }
 }
 
-fn has_image_check(task: &TaskInfo) -> bool {
-    task.output.as_ref().is_some_and(|output| output.image_check.is_some())
+/// Whether gateways or stations act on the task's output.
+fn is_output_needed(task: &TaskInfo) -> bool {
+    task.output.as_ref().is_some_and(|output| output.image_check.is_some() || output.missed_defects_unknown)
 }
 
 /// What callers go by.
@@ -123,7 +124,7 @@ fn head(model: &ModelInfo) -> ModelInfo {
         // These two follow from the model's tasks on the wire.
         let is_shared =
             |task: &TaskInfo| ![TaskInfo::PREDICT, TaskInfo::EMBED].contains(&task.section.as_str());
-        tasks.iter().any(|task| is_shared(task) || has_image_check(task))
+        tasks.iter().any(|task| is_shared(task) || is_output_needed(task))
             || *on_demand
             || *stateful
             || isolation.is_some()
@@ -146,7 +147,7 @@ fn head(model: &ModelInfo) -> ModelInfo {
             tasks: tasks
                 .into_iter()
                 .map(|task| {
-                    let output = has_image_check(&task).then_some(task.output).flatten();
+                    let output = is_output_needed(&task).then_some(task.output).flatten();
                     TaskInfo { section: task.section, output, ..TaskInfo::default() }
                 })
                 .collect(),
@@ -236,7 +237,7 @@ mod tests {
             section: TaskInfo::TABLE.to_owned(),
             kind: "x".repeat(20),
             settings: vec![setting; 30],
-            output: None,
+            ..TaskInfo::default()
         };
         let engine = Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() }));
         let all: Vec<_> =

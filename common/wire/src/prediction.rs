@@ -60,6 +60,9 @@ pub struct TaskOutput {
     /// The limits of its image check, if it has one. For a pipeline, those of the whole image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_check: Option<ImageLimits>,
+    /// Whether it was taught without bad images. For a pipeline, whether a step that judges was.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed_defects_unknown: bool,
 }
 
 impl TaskOutput {

@@ -62,6 +62,9 @@ pub struct TaskInfo {
     /// What its results hold; absent where a list has no room for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<TaskOutput>,
+    /// The report of a taught model, for a person. Empty for other models, and where a list has no room for it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub teaching_report: String,
 }
 
 impl TaskInfo {

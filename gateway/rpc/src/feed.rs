@@ -17,7 +17,9 @@ use lineside_gateway_core::{
     gateway::{Gateway, shared::Shared},
     routing::report::UpstreamReport,
 };
-use lineside_wire::{ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing, TaskSpec};
+use lineside_wire::{
+    ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing, TaskInfo, TaskOutput, TaskSpec,
+};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::{
@@ -335,7 +337,14 @@ impl Snapshot {
 /// A model without what is asked for when somebody looks at it.
 fn short(model: &ModelInfo) -> ModelInfo {
     let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
-    let engine = on_demand.then(|| Box::new(EngineInfo { on_demand, ..EngineInfo::default() }));
+    // The overview says this of each station, without asking for its model.
+    let tasks = Vec::from_iter(model.missed_defects_unknown().then(|| TaskInfo {
+        section: TaskInfo::PREDICT.to_owned(),
+        output: Some(TaskOutput { missed_defects_unknown: true, ..TaskOutput::default() }),
+        ..TaskInfo::default()
+    }));
+    let engine = (on_demand || !tasks.is_empty())
+        .then(|| Box::new(EngineInfo { on_demand, tasks, ..EngineInfo::default() }));
     ModelInfo {
         name: model.name.clone(),
         version: model.version,

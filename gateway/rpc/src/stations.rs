@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 11] = [
+const PUBLIC_FIELDS: [&str; 12] = [
     "name",
     "member",
     "model",
@@ -36,6 +36,7 @@ const PUBLIC_FIELDS: [&str; 11] = [
     "problems",
     "warnings",
     "image_check",
+    "missed_defects_unknown",
 ];
 
 /// Replaces a message that may hold such an address.

@@ -38,6 +38,8 @@ pub(crate) struct BoundStep {
     pub(crate) has_verdict: bool,
     /// What its model's image check demands of the pipeline's image.
     image_check: Option<ImageLimits>,
+    /// Whether its verdict counts, and its model was taught without bad images.
+    missed_defects_unknown: bool,
     /// Of a step with `inputs`: the model's inputs with their sources, and the outputs that are needed.
     pub(crate) inputs: Vec<(TensorSpec, TensorRef)>,
     pub(crate) outputs: Vec<String>,
@@ -102,11 +104,18 @@ impl Plan {
         let verdicts =
             if self.has_verdict() { vec![verdict.pass.clone(), verdict.fail.clone()] } else { Vec::new() };
         let image_check = self.steps.iter().filter_map(|step| step.image_check).reduce(ImageLimits::and);
+        let missed_defects_unknown = self.steps.iter().any(|step| step.missed_defects_unknown);
         self.takes_image().then(|| TaskInfo {
             section: TaskInfo::PREDICT.to_owned(),
             kind: task_kind::PIPELINE.to_owned(),
             settings: models.iter().map(setting).collect(),
-            output: Some(TaskOutput { verdicts, image_check, ..TaskOutput::default() }),
+            output: Some(TaskOutput {
+                verdicts,
+                image_check,
+                missed_defects_unknown,
+                ..TaskOutput::default()
+            }),
+            ..TaskInfo::default()
         })
     }
 
@@ -181,7 +190,10 @@ impl<'a> Binder<'a> {
         let pass = facts.task.as_ref().and_then(|task| task.output.as_ref()?.verdicts.first());
         self.steps[at].has_verdict = pass.is_some() && !step.ignores_verdict;
         self.steps[at].pass = pass.cloned();
-        let limits = facts.task.as_ref().and_then(|task| task.output.as_ref()?.image_check);
+        let output = facts.task.as_ref().and_then(|task| task.output.as_ref());
+        self.steps[at].missed_defects_unknown =
+            !step.ignores_verdict && output.is_some_and(|output| output.missed_defects_unknown);
+        let limits = output.and_then(|output| output.image_check);
         let of_crops = ImageLimits { checks_crops: true, ..ImageLimits::default() };
         self.steps[at].image_check =
             limits.map(|limits| if matches!(step.source, Source::Image) { limits } else { of_crops });

@@ -131,6 +131,7 @@ fn facts(name: &str) -> ModelFacts {
             origin: String::new(),
         }],
         output: Some(TaskOutput { verdicts, scores: scores.to_owned(), ..TaskOutput::default() }),
+        ..TaskInfo::default()
     };
     ModelFacts {
         version: ModelVersion(3),

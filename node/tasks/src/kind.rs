@@ -58,6 +58,11 @@ pub(crate) trait Handler: Debug + Send + Sync {
         TaskOutput::default()
     }
 
+    /// The report of a taught model.
+    fn teaching_report(&self) -> &str {
+        ""
+    }
+
     /// Checks a request as far as that is quick, on the network's thread, and returns the work for a worker.
     ///
     /// # Errors
@@ -158,6 +163,7 @@ impl LoadedTask {
             kind: self.handler.kind().to_owned(),
             settings: settings.collect(),
             output: Some(self.handler.output()),
+            teaching_report: self.handler.teaching_report().to_owned(),
         }
     }
 }

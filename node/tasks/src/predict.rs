@@ -37,6 +37,7 @@ mod rows;
 pub(crate) mod settings;
 mod simd;
 mod sources;
+mod taught;
 mod validate;
 mod verdict;
 mod yolo;
@@ -53,7 +54,7 @@ use lineside_wire::{
 
 use self::{
     anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
-    image_check::ImageCheck, input::Input, pixels::Image, settings::Embedding,
+    image_check::ImageCheck, input::Input, pixels::Image, settings::Embedding, taught::Taught,
 };
 pub use self::{decoded::DecodedImage, image::is_read_in_place, measure::measure_image};
 pub(crate) use self::{regions::Regions, settings::Predict};
@@ -79,6 +80,7 @@ struct Predictor {
     outputs: Vec<usize>,
     decoder: Decoder,
     image_check: Option<ImageCheck>,
+    taught: Taught,
     /// Empty where the model has no names for them.
     labels: Vec<String>,
     warnings: Vec<String>,
@@ -179,7 +181,15 @@ impl Handler for Predictor {
             Decoder::Anomaly(detector) => detector.output(),
             Decoder::Embedding(_) => TaskOutput::default(),
         };
-        TaskOutput { image_check: self.image_check.as_ref().map(|check| check.limits), ..output }
+        TaskOutput {
+            image_check: self.image_check.as_ref().map(|check| check.limits),
+            missed_defects_unknown: self.taught.missed_defects_unknown,
+            ..output
+        }
+    }
+
+    fn teaching_report(&self) -> &str {
+        &self.taught.report
     }
 
     fn accept(
@@ -294,7 +304,15 @@ impl Predictor {
                 )
             })
             .collect();
-        Ok(Self { input, outputs, decoder, image_check: ImageCheck::new(settings)?, labels, warnings })
+        Ok(Self {
+            input,
+            outputs,
+            decoder,
+            image_check: ImageCheck::new(settings)?,
+            taught: Taught::read(model),
+            labels,
+            warnings,
+        })
     }
 
     fn run(

@@ -37,6 +37,7 @@ pub fn station_schemas() -> Value {
                 "problems": texts("What is wrong now."),
                 "warnings": texts("What should be changed though it works."),
                 "image_check": or_null("boolean", "Whether its model has an image check."),
+                "missed_defects_unknown": of("boolean", "Whether its model was taught without bad images."),
             },
         },
         "Inspection": {

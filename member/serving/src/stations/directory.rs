@@ -55,6 +55,7 @@ pub(super) struct LocalStation {
     pub(super) tally: Arc<Tally>,
     pub(super) model_problem: Option<String>,
     pub(super) has_image_check: Option<bool>,
+    pub(super) missed_defects_unknown: bool,
 }
 
 /// The params of `stations.forward`. Without a trigger, it lists.
@@ -69,6 +70,7 @@ impl LocalStation {
         let mut status = self.handle.status();
         status.problems.extend(self.model_problem.clone());
         status.image_check = self.has_image_check;
+        status.missed_defects_unknown = self.missed_defects_unknown;
         status
     }
 }

@@ -110,8 +110,13 @@ impl Driver {
                 recorder: Arc::clone(recorder),
             };
             let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
-            let local =
-                LocalStation { handle: station.handle(), tally, model_problem: None, has_image_check: None };
+            let local = LocalStation {
+                handle: station.handle(),
+                tally,
+                model_problem: None,
+                has_image_check: None,
+                missed_defects_unknown: false,
+            };
             self.directory.stations().insert(config.name.clone(), local);
             running.insert(config.name.clone(), (config.clone(), station));
             tracing::info!(station = config.name, model = config.model, "a station started");
@@ -131,6 +136,8 @@ impl Driver {
                             gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(&station.model));
                         local.model_problem = problems::of_model(station, roster.models(), has_route);
                         local.has_image_check = problems::has_image_check(station, roster.models());
+                        local.missed_defects_unknown =
+                            problems::missed_defects_unknown(station, roster.models());
                         let status = local.status();
                         diagnostics.extend(
                             status.warnings.iter().map(|warning| problems::warning(station, warning)),

@@ -60,6 +60,11 @@ pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> 
     ready(station, models).map(|model| model.image_limits().is_some())
 }
 
+/// Whether the station's model was taught without bad images.
+pub(super) fn missed_defects_unknown(station: &StationConfig, models: &[ModelInfo]) -> bool {
+    ready(station, models).is_some_and(ModelInfo::missed_defects_unknown)
+}
+
 fn ready<'a>(station: &StationConfig, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
     let is_ready =
         |model: &&ModelInfo| model.name.as_str() == station.model && model.state == ModelState::Ready;
@@ -90,9 +95,8 @@ mod tests {
         let verdicts = words.iter().map(|word| (*word).to_owned()).collect();
         let task = TaskInfo {
             section: TaskInfo::PREDICT.to_owned(),
-            kind: String::new(),
-            settings: Vec::new(),
             output: Some(TaskOutput { verdicts, ..TaskOutput::default() }),
+            ..TaskInfo::default()
         };
         let engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
         ModelInfo {

@@ -1,0 +1,25 @@
+//! What the files of a taught model say about its errors.
+
+use lineside_wire::teaching::{BAD_IMAGES_KEY, REPORT_BYTES_MAX, REPORT_FILE};
+
+use crate::ModelContext;
+
+/// Empty for a model that was not taught.
+#[derive(Debug, Default)]
+pub(super) struct Taught {
+    pub(super) missed_defects_unknown: bool,
+    pub(super) report: String,
+}
+
+impl Taught {
+    pub(super) fn read(model: ModelContext<'_>) -> Self {
+        let Some(bad_images) = model.graph.metadata.get(BAD_IMAGES_KEY) else { return Self::default() };
+        let report = match model.folder.read(REPORT_FILE, REPORT_BYTES_MAX) {
+            Ok(report) if report.contains(&model.graph.sha256) => report,
+            // A graph that is pushed by itself inherits the text files of the version before.
+            Ok(_) => format!("Its {REPORT_FILE} is that of another model."),
+            Err(reason) => format!("Its report is missing: {reason}."),
+        };
+        Self { missed_defects_unknown: bad_images == "0", report }
+    }
+}
