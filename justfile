@@ -126,6 +126,11 @@ records *args="":
     cargo test --workspace --no-run --quiet
     tests/records/run {{args}}
 
+# `lineside models teach`, with a station. Arguments go to pytest.
+teach *args="":
+    cargo test --workspace --no-run --quiet
+    tests/teach/run {{args}}
+
 # Logins, API keys through the API, uploads and rollbacks by an operator. Arguments go to pytest.
 access *args="":
     cargo test --workspace --no-run --quiet
@@ -189,10 +194,10 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, station, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, station, jobs, copies, failover, upstreams, teach, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer
-    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "teach" { "tests/bench/peers/teach" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":

@@ -78,6 +78,7 @@ mod loaded_models;
 mod loader;
 mod model;
 mod node;
+mod offline;
 mod opening;
 mod pending_loads;
 mod pipeline;
@@ -109,13 +110,14 @@ pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::{
     ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RejectedEntry, Replica, RepositoryVersion,
-    VersionFiles, VersionId, WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck,
-    received_path, received_steps,
+    VersionFiles, VersionId, WithheldVersion, digest::Sha256, folder_of_graph, gguf::GgufFacts,
+    load_check::LoadCheck, received_path, received_steps,
 };
 pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
-pub use lineside_node_tasks::{measure_image, sample_settings};
+pub use lineside_node_tasks::{DecodedImage, measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
+pub use offline::OfflineSession;
 pub use reload::ModelControl;
 pub use reply::{Failed, Inferred};
 pub use rollout::RolloutWord;

@@ -10,15 +10,19 @@ mod list;
 mod pull;
 mod push;
 mod sign;
+mod teach;
 mod versions;
 
 pub(crate) use list::size;
 
 use clap::{Args, Subcommand};
-use lineside_client::Roster;
+use lineside_client::{Client, Roster};
 use lineside_wire::{ModelName, method};
 
-use super::connect::{ConnectArgs, members};
+use super::{
+    connect::{ConnectArgs, members},
+    records::source::serving_in_full,
+};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
@@ -53,6 +57,8 @@ enum Action {
     Push(push::PushArgs),
     /// Download a model from Hugging Face into the cluster, or from the cluster to this machine
     Pull(pull::PullArgs),
+    /// Make an anomaly model from images of good parts, and push it
+    Teach(Box<teach::TeachArgs>),
     /// Replay recorded images through a candidate, and show which verdicts would change
     Compare(Box<compare::CompareArgs>),
     /// Find the limits of an image check from images of good parts
@@ -94,6 +100,7 @@ impl ModelsArgs {
             Some(Action::Push(args)) => args.run(),
             Some(Action::Sign(args)) => args.run(),
             Some(Action::Pull(args)) => args.run(),
+            Some(Action::Teach(args)) => args.run(),
             Some(Action::Compare(args)) => args.run(),
             Some(Action::Limits(args)) => args.run(),
             Some(Action::Rm(args)) => args.run(),
@@ -135,11 +142,35 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
             Format::Table if models.is_empty() => {
                 output::note("the cluster has no models: put them in a node's model repository");
             }
-            Format::Table if verbose || name.is_some() => output::data(list::full(&models) + &placement)?,
+            Format::Table if verbose || name.is_some() => {
+                output::data(
+                    list::full(&models)
+                        + &placement
+                        + &teaching_report(client, name.as_ref(), &models).await?,
+                )?;
+            }
             Format::Table => output::data(list::table(&models))?,
         }
         Ok(Exit::Ok)
     })
+}
+
+/// The report of the serving version, if one model is shown and it was taught.
+async fn teaching_report(
+    client: &Client,
+    name: Option<&ModelName>,
+    models: &[list::ListedModel],
+) -> Result<String, Failure> {
+    let Some(name) = name.filter(|_| models.iter().any(list::ListedModel::predicts)) else {
+        return Ok(String::new());
+    };
+    let Some(model) = serving_in_full(client, name.as_str()).await? else { return Ok(String::new()) };
+    let reports = model.engine.iter().flat_map(|engine| &engine.tasks).map(|task| &task.teaching_report);
+    let titled = reports.filter(|report| !report.is_empty()).map(|report| {
+        let report = report.trim_end().replace(|c: char| c.is_control() && c != '\n', "?");
+        format!("\nThe report of version {}:\n\n{report}\n", model.version)
+    });
+    Ok(titled.collect())
 }
 
 #[cfg(test)]

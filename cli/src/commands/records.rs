@@ -131,10 +131,7 @@ impl RecordsArgs {
 }
 
 async fn list(mut pages: Pages<'_>, format: Format) -> Outcome {
-    let mut records = Vec::new();
-    while let Some(page) = pages.next().await? {
-        records.extend(page);
-    }
+    let records = pages.all().await?;
     let listing = Listing { records, more: pages.has_more(), unreachable: pages.unreachable() };
     if format == Format::Table && listing.records.is_empty() {
         output::note(pages.why_empty());

@@ -160,7 +160,15 @@ fn advice(list: &StationList) -> Vec<String> {
         let unchecked = (station["image_check"] == false).then(|| {
             "its model has no image check, so a blank or blurred image can pass: see `lineside models limits --help`".to_owned()
         });
-        found.extend(warnings.chain(unchecked).map(|line| format!("{}: {line}", cell(&station["name"]))));
+        let unproven = (station["missed_defects_unknown"] == true).then(|| {
+            "its model was taught without bad images, so nothing is known about missed defects: see docs/guides/teaching.md".to_owned()
+        });
+        found.extend(
+            warnings
+                .chain(unchecked)
+                .chain(unproven)
+                .map(|line| format!("{}: {line}", cell(&station["name"]))),
+        );
     }
     found
 }

@@ -101,7 +101,8 @@ impl Hub {
         let mut files = selection.companions.clone();
         files.insert(selection.target.clone(), selection.file.clone());
         self.fetch_all(selection, &files, &mut download, report).await?;
-        if !selection.target.ends_with(".gguf") {
+        // Only a graph can name further files.
+        if ![".gguf", ".safetensors"].iter().any(|ending| selection.target.ends_with(ending)) {
             let graph = download.folder().join(&selection.target);
             let locations =
                 File::open(&graph).and_then(external_data::locations).map_err(HubError::disk(graph))?;

@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 
 use candidate::{Candidate, Format};
 
-use crate::{HubError, Reference, listing::Listing, reference::model_name};
+use crate::{
+    HubError, Reference,
+    listing::{Hash, Listing, RemoteFile},
+    reference::model_name,
+};
 
 const GENAI_CONFIG: &str = "genai_config.json";
 
@@ -77,6 +81,21 @@ impl Selection {
             reference: reference.clone(),
             listing,
         })
+    }
+
+    /// One file of a known commit, which must have this size and SHA-256 whatever the hub lists.
+    #[must_use]
+    pub fn pinned(reference: &Reference, commit: &str, file: &str, bytes: u64, sha256: &str) -> Self {
+        let files =
+            BTreeMap::from([(file.to_owned(), RemoteFile { bytes, hash: Hash::Lfs(sha256.to_owned()) })]);
+        Self {
+            name: model_name(&reference.name, None),
+            file: file.to_owned(),
+            target: file.to_owned(),
+            companions: BTreeMap::new(),
+            reference: reference.clone(),
+            listing: Listing { commit: commit.to_owned(), task: String::new(), files },
+        }
     }
 
     /// The commit from which all files come.

@@ -10,18 +10,19 @@ mod runner;
 use std::path::PathBuf;
 
 use clap::Args;
-use lineside_records::Filter;
+use lineside_client::Client;
+use lineside_node::Opening;
+use lineside_records::{Filter, Record};
 use lineside_wire::{ModelName, ModelVersion};
+use tempfile::TempDir;
 
+pub(super) use self::report::Report;
 use self::{report::Comparison, repository::Repositories, runner::Runner};
 use super::push::temporary_directory;
 use crate::{
     args::flags,
-    commands::records::{
-        CommonArgs,
-        filter::FilterArgs,
-        source::{Pages, Source},
-    },
+    commands::records::{CommonArgs, filter::FilterArgs},
+    config::Config,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, Progress},
 };
@@ -60,7 +61,7 @@ pub(super) struct CompareArgs {
 }
 
 #[derive(Clone, Debug)]
-enum Candidate {
+pub(super) enum Candidate {
     Path(PathBuf),
     Version(ModelVersion),
 }
@@ -88,24 +89,25 @@ impl CompareArgs {
         let replayed = pipeline.unwrap_or_else(|| name.clone());
         let filter = Filter { has_image: Some(true), ..filter.filter(Some(replayed.to_string()))? };
         common.run(async move |source, format| {
-            let directory = temporary_directory()?;
             let mut progress = Progress::start(format == Format::Json);
-            progress.step("fetching the models");
-            let repositories = Repositories::new(source.client(), &config, directory.path());
-            let [serving, candidate] =
-                Box::pin(repositories.fill(&replayed, &name, &candidate, !no_inherit)).await?;
-            let mut comparison = Comparison::new(&name, &replayed, &serving, &candidate);
-            progress.step("loading the models");
-            let runners = [
-                Runner::start(&serving, &replayed, &opening).await?,
-                Runner::start(&candidate, &replayed, &opening).await?,
-            ];
-            runner::check_comparable(&runners)?;
+            let subject =
+                Subject { name: &name, replayed: &replayed, candidate: &candidate, inherits: !no_inherit };
+            let mut comparer =
+                Box::pin(Comparer::start(source.client(), &subject, &config, &opening, &mut progress))
+                    .await?;
             let mut pages = source.search(filter, limit as usize);
-            Box::pin(replay(&source, &mut pages, &runners, &mut comparison, &mut progress)).await?;
+            while let Some(records) = pages.next().await? {
+                for record in &records {
+                    // One image at a time, so that no download competes with a run.
+                    match source.image(record).await {
+                        Ok(image) => comparer.add(record, &image, &mut progress).await,
+                        Err(_) => comparer.comparison.skip(record),
+                    }
+                }
+            }
             drop(progress);
             pages.warn_of_unreachable();
-            let report = comparison.report(pages.has_more(), pages.unreachable())?;
+            let report = comparer.report(pages.has_more(), pages.unreachable())?;
             output::note_if_unoptimised();
             format.write(&report, &report)?;
             Ok(report.exit())
@@ -113,36 +115,67 @@ impl CompareArgs {
     }
 }
 
-async fn replay(
-    source: &Source<'_>,
-    pages: &mut Pages<'_>,
-    [serving, candidate]: &[Runner; 2],
-    comparison: &mut Comparison,
-    progress: &mut Progress,
-) -> Result<(), Failure> {
-    while let Some(records) = pages.next().await? {
-        for record in &records {
-            // One image at a time, so that no download competes with a run.
-            let Ok(image) = source.image(record).await else {
-                comparison.skip(record);
-                continue;
-            };
-            let count = comparison.images();
-            if count == 0 {
-                // A first run allocates memory, and is not timed.
-                serving.run(&image).await;
-                candidate.run(&image).await;
-            }
-            // Each goes first in turn, since the second finds the image in the processor's cache.
-            let (before, after) = if count.is_multiple_of(2) {
-                (serving.run(&image).await, candidate.run(&image).await)
-            } else {
-                let after = candidate.run(&image).await;
-                (serving.run(&image).await, after)
-            };
-            comparison.add(record, before, after);
-            progress.step(format_args!("{} images", count + 1));
-        }
+/// What is compared.
+pub(super) struct Subject<'a> {
+    pub(super) name: &'a ModelName,
+    /// `name`, or a pipeline with it as a step.
+    pub(super) replayed: &'a ModelName,
+    pub(super) candidate: &'a Candidate,
+    /// Whether a file gets the serving version's settings and labels.
+    pub(super) inherits: bool,
+}
+
+/// Both versions, loaded, and their results so far.
+pub(super) struct Comparer {
+    runners: [Runner; 2],
+    comparison: Comparison,
+    _repositories: TempDir,
+}
+
+impl Comparer {
+    pub(super) async fn start(
+        client: &Client,
+        subject: &Subject<'_>,
+        config: &Config,
+        opening: &Opening,
+        progress: &mut Progress,
+    ) -> Result<Self, Failure> {
+        let Subject { name, replayed, candidate, inherits } = *subject;
+        let directory = temporary_directory()?;
+        progress.step("fetching the models");
+        let repositories = Repositories::new(client, config, directory.path());
+        let [serving, candidate] = Box::pin(repositories.fill(replayed, name, candidate, inherits)).await?;
+        let comparison = Comparison::new(name, replayed, &serving, &candidate);
+        progress.step("loading the models");
+        let runners = [
+            Runner::start(&serving, replayed, opening).await?,
+            Runner::start(&candidate, replayed, opening).await?,
+        ];
+        runner::check_comparable(&runners)?;
+        Ok(Self { runners, comparison, _repositories: directory })
     }
-    Ok(())
+
+    /// Runs a record's image through both.
+    pub(super) async fn add(&mut self, record: &Record, image: &[u8], progress: &mut Progress) {
+        let ([serving, candidate], count) = (&self.runners, self.comparison.images());
+        if count == 0 {
+            // A first run allocates memory, and is not timed.
+            serving.run(image).await;
+            candidate.run(image).await;
+        }
+        // Each goes first in turn, since the second finds the image in the processor's cache.
+        let (before, after) = if count.is_multiple_of(2) {
+            (serving.run(image).await, candidate.run(image).await)
+        } else {
+            let after = candidate.run(image).await;
+            (serving.run(image).await, after)
+        };
+        self.comparison.add(record, before, after);
+        progress.step(format_args!("{} images", count + 1));
+    }
+
+    /// `more` is whether older records were left out, `unreachable` the members whose records are missing.
+    pub(super) fn report(self, more: bool, unreachable: Vec<String>) -> Result<Report, Failure> {
+        self.comparison.report(more, unreachable)
+    }
 }

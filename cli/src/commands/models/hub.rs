@@ -60,7 +60,7 @@ pub(super) fn pull(reference: &Reference, options: PullOptions) -> Outcome {
 }
 
 fn write(reference: &Reference, directory: &Path, options: PullOptions) -> Outcome {
-    let puller = Puller::start(reference, options.format.output)?;
+    let puller = Puller::start(reference, None, options.format.output)?;
     let (name, source) = (puller.name(options.name)?, puller.source());
     let path = free_path(&directory.join(name.as_str()), options.version)?;
     let download = puller.download(directory)?;
@@ -77,7 +77,7 @@ fn write(reference: &Reference, directory: &Path, options: PullOptions) -> Outco
 }
 
 /// The place of a version in a model's directory, or that directory itself, if it is not in use.
-fn free_path(model: &Path, version: Option<ModelVersion>) -> Result<PathBuf, Failure> {
+pub(super) fn free_path(model: &Path, version: Option<ModelVersion>) -> Result<PathBuf, Failure> {
     let path = version.map_or_else(|| model.to_owned(), |version| model.join(version.to_string()));
     let (why, remedy) = if path.exists() {
         ("it already exists", "give another --name, --version or --to".to_owned())
@@ -103,7 +103,7 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
         let remedy = "set LINESIDE_CACHE to a directory, or add --to DIR";
         Failure::new(Exit::Failure, "there is no directory for the download", "HOME is not set", remedy)
     })?;
-    let puller = Puller::start(reference, format.output)?;
+    let puller = Puller::start(reference, None, format.output)?;
     let (name, source) = (Some(puller.name(name)?), Some(puller.source()));
     let download = puller.download(&cache.join("downloads"))?;
     let path = download.folder();
@@ -119,6 +119,18 @@ fn push(reference: &Reference, options: PullOptions) -> Outcome {
     pushed
 }
 
+/// Downloads the files of a selection into `parent`, and then moves their folder to `target`.
+pub(super) fn download_to(
+    reference: &Reference,
+    selection: Selection,
+    parent: &Path,
+    target: &Path,
+    format: Format,
+) -> Result<(), Failure> {
+    let download = Puller::start(reference, Some(selection), format)?.download(parent)?;
+    download.move_to(target).map_err(|error| failure(reference, &error))
+}
+
 /// A model that is chosen and not downloaded yet.
 struct Puller<'a> {
     reference: &'a Reference,
@@ -129,14 +141,15 @@ struct Puller<'a> {
 }
 
 impl<'a> Puller<'a> {
-    fn start(reference: &'a Reference, format: Format) -> Result<Self, Failure> {
+    /// Without a `pinned` selection, asks the hub what the reference means.
+    fn start(reference: &'a Reference, pinned: Option<Selection>, format: Format) -> Result<Self, Failure> {
         let failed = |error| failure(reference, &error);
         let hub =
             HubSettings::from_variables(|name| env::var(name).ok()).and_then(Hub::new).map_err(failed)?;
         let runtime = runtime()?;
         let mut reporter = Reporter { progress: Progress::start(format == Format::Json), drawn: None };
-        let selection =
-            runtime.block_on(hub.select(reference, &mut |event| reporter.report(&event))).map_err(failed)?;
+        let select = || runtime.block_on(hub.select(reference, &mut |event| reporter.report(&event)));
+        let selection = pinned.map_or_else(select, Ok).map_err(failed)?;
         reporter.progress.stage(format_args!(
             "{reference} at commit {:.7}: {}",
             selection.commit(),

@@ -64,7 +64,7 @@ pub(super) struct LimitsArgs {
 
 /// The keys of `[predict.image_check]`.
 #[derive(Debug, PartialEq, Serialize)]
-struct Section {
+pub(super) struct Section {
     min_brightness: f32,
     max_brightness: f32,
     min_contrast: f32,
@@ -129,7 +129,7 @@ fn of_files(paths: &[PathBuf]) -> Result<Measured, Failure> {
     files.iter().map(measure).collect()
 }
 
-fn is_image(path: &Path) -> bool {
+pub(super) fn is_image(path: &Path) -> bool {
     // macOS writes a hidden `._NAME` beside each file on a USB drive.
     let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     let is_known =
@@ -168,10 +168,7 @@ fn report(measured: &Measured, format: Format) -> Outcome {
             "use about 50; of OK parts, records keep only a sample of the images, see docs/guides/records.md";
         return Err(Failure::new(Exit::Failure, what, "", remedy));
     }
-    let section = Section::of(&Vec::from_iter(measured.iter().map(|(_, measures)| *measures)));
-    let outside =
-        measured.iter().filter(|(_, measures)| section.limits().check(*measures).state == CheckState::Failed);
-    let outside = Vec::from_iter(outside.map(|(name, _)| name.clone()));
+    let (section, outside) = Section::with_outliers(measured);
     if !outside.is_empty() {
         output::note(format_args!(
             "unlike the others, and outside these limits: {}",
@@ -183,6 +180,16 @@ fn report(measured: &Measured, format: Format) -> Outcome {
 }
 
 impl Section {
+    /// The limits for these images, and the names of those outside them.
+    pub(super) fn with_outliers(measured: &[(String, Measures)]) -> (Self, Vec<String>) {
+        let section = Self::of(&Vec::from_iter(measured.iter().map(|(_, measures)| *measures)));
+        let outside = measured
+            .iter()
+            .filter(|(_, measures)| section.limits().check(*measures).state == CheckState::Failed);
+        let outside = outside.map(|(name, _)| name.clone()).collect();
+        (section, outside)
+    }
+
     fn of(images: &[Measures]) -> Self {
         let range = |measure: fn(&Measures) -> f32| {
             let mut values = Vec::from_iter(images.iter().map(measure));

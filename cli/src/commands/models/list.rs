@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
 use lineside_wire::{
-    EngineInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, TaskInfo, TensorSpec, TextModel,
+    EngineInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, Task, TaskInfo, TensorSpec, TextModel,
 };
 use serde::Serialize;
 
@@ -22,6 +22,10 @@ pub(super) struct ListedModel {
 impl ListedModel {
     pub(super) fn is_called(&self, name: &ModelName) -> bool {
         self.model.name == *name
+    }
+
+    pub(super) fn predicts(&self) -> bool {
+        self.model.tasks.contains(&Task::Predict)
     }
 
     /// The nodes that serve it.
@@ -368,7 +372,7 @@ mod tests {
             section: "predict".to_owned(),
             kind: "image classification".to_owned(),
             settings,
-            output: None,
+            ..TaskInfo::default()
         };
         let mut text = String::new();
         engine(&mut text, &EngineInfo { tasks: vec![task], ..EngineInfo::default() }, 1);

@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
     time::Duration,
 };
 
@@ -18,7 +20,10 @@ use lineside_wire::{
     problem,
 };
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use super::{
     super::connect::{ConnectArgs, label, members, not_answered},
@@ -59,9 +64,20 @@ pub(super) struct PushArgs {
     pub(super) source: Option<Source>,
 }
 
+/// A version on this machine's disk, and how it is pushed.
+pub(super) struct Upload {
+    /// How an error begins.
+    what: String,
+    name: ModelName,
+    files: BTreeMap<String, PathBuf>,
+    version: Option<ModelVersion>,
+    inherits: bool,
+    validate: bool,
+}
+
 /// What became of a push.
 #[derive(Debug, Serialize)]
-struct Pushed {
+pub(super) struct Pushed {
     name: ModelName,
     version: ModelVersion,
     manifest: String,
@@ -73,6 +89,15 @@ struct Pushed {
     /// Where it was downloaded from.
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<Source>,
+    /// A member that serves it.
+    #[serde(skip)]
+    server: String,
+    /// The version that it inherits from.
+    #[serde(skip)]
+    from: Option<ModelVersion>,
+    /// A version that serves in its place.
+    #[serde(skip)]
+    newer: Option<ModelVersion>,
 }
 
 impl PushArgs {
@@ -80,71 +105,84 @@ impl PushArgs {
     pub(super) fn run(self) -> Outcome {
         let Self { path, name, version, no_inherit, force, connect, format: FormatArgs { output }, source } =
             self;
+        let upload = Upload { version, inherits: !no_inherit, validate: !force, ..Upload::of(&path, name)? };
+        connect.run_for(Some(method::MODELS_OFFER), async move |client| {
+            let pushed = Pushed { source, ..Box::pin(upload.push(client, output)).await? };
+            if output == Format::Json {
+                output::json(&pushed)?;
+            }
+            pushed.note(output);
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+impl Upload {
+    /// The files at `path` and no others, as the next version.
+    pub(super) fn of(path: &Path, name: Option<ModelName>) -> Result<Self, Failure> {
         let what = format!("{} cannot be pushed", path.display());
-        let wrong = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
-        let LocalVersion { name: own_name, mut files } =
-            lineside_node::local_version(&path).map_err(|why| wrong(why, ""))?;
+        let LocalVersion { name: own_name, files } =
+            lineside_node::local_version(path).map_err(|why| Failure::new(Exit::Failure, &what, why, ""))?;
         let name = name.or(own_name).ok_or_else(|| {
             let why = "this file's name is not a valid model name";
-            Failure::new(Exit::Usage, what.clone(), why, "give it another one with --name NAME")
+            Failure::new(Exit::Usage, &what, why, "give it another one with --name NAME")
         })?;
-        connect.run_for(Some(method::MODELS_OFFER), async move |client| {
-            let rows = members(client).await?.members;
-            let directory = temporary_directory()?;
-            let inheritance = if no_inherit {
-                None
-            } else {
-                inherit(client, (&name, version), &files, directory.path()).await?
-            };
-            if let Some(inheritance) = &inheritance {
-                let has = |ending: &str| files.keys().any(|path| path.ends_with(ending));
-                if has(".onnx.signature") && !has(".inherited.onnx.signature") {
-                    let why = format!(
-                        "its signature does not cover {}, which it would inherit",
-                        inheritance.names().join(", ")
-                    );
-                    return Err(wrong(
-                        why,
-                        "run `lineside models sign` while the cluster runs, or push with --no-inherit",
-                    ));
-                }
-                files.extend(inheritance.files.clone());
+        Ok(Self { what, name, files, version: None, inherits: false, validate: true })
+    }
+
+    /// Sends it, and waits until it serves.
+    pub(super) async fn push(self, client: &Client, format: Format) -> Result<Pushed, Failure> {
+        let Self { what, name, mut files, version, inherits, validate } = self;
+        let wrong = |why: String, remedy: &str| Failure::new(Exit::Failure, &what, why, remedy);
+        let rows = members(client).await?.members;
+        let directory = temporary_directory()?;
+        let inheritance =
+            if inherits { inherit(client, (&name, version), &files, directory.path()).await? } else { None };
+        if let Some(inheritance) = &inheritance {
+            let has = |ending: &str| files.keys().any(|path| path.ends_with(ending));
+            if has(".onnx.signature") && !has(".inherited.onnx.signature") {
+                let why = format!(
+                    "its signature does not cover {}, which it would inherit",
+                    inheritance.names().join(", ")
+                );
+                return Err(wrong(
+                    why,
+                    "run `lineside models sign` while the cluster runs, or push with --no-inherit",
+                ));
             }
-            let manifest =
-                Arc::new(Manifest::of_files(&files).map_err(|error| wrong(error.to_string(), ""))?);
-            let push = Push { name, version, by: None, manifest, files: Arc::new(files), validate: !force };
-            let mut progress = Progress::start(output == Format::Json);
-            let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
-            progress.step(format_args!("{member} validates version {}", result.version));
-            let (server, newer) = serves(client, &member, &push.name, result.version).await?;
-            drop(progress);
-            let pushed = Pushed {
-                name: push.name,
-                version: result.version,
-                manifest: result.manifest.to_string(),
-                member,
-                bytes: push.manifest.bytes(),
-                inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),
-                source,
-            };
-            pushed.print(output, &server, inheritance.map(|inheritance| inheritance.from), newer)
+            files.extend(inheritance.files.clone());
+        }
+        let files = Arc::new(files);
+        let manifest =
+            Arc::new(hash(Arc::clone(&files)).await.map_err(|error| wrong(error.to_string(), ""))?);
+        let push = Push { name, version, by: None, manifest, files, validate };
+        let mut progress = Progress::start(format == Format::Json);
+        let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
+        progress.step(format_args!("{member} validates version {}", result.version));
+        let (server, newer) = serves(client, &member, &push.name, result.version).await?;
+        Ok(Pushed {
+            name: push.name,
+            version: result.version,
+            manifest: result.manifest.to_string(),
+            member,
+            bytes: push.manifest.bytes(),
+            inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),
+            source: None,
+            server,
+            from: inheritance.map(|inheritance| inheritance.from),
+            newer,
         })
     }
 }
 
 impl Pushed {
-    /// It serves on `member`. `from` is the version that it inherits from, `newer` one that serves in its place.
-    fn print(
-        &self,
-        format: Format,
-        member: &str,
-        from: Option<ModelVersion>,
-        newer: Option<ModelVersion>,
-    ) -> Outcome {
-        let Self { name, version, inherited, .. } = self;
-        if format == Format::Json {
-            output::json(self)?;
-        }
+    pub(super) const fn version(&self) -> ModelVersion {
+        self.version
+    }
+
+    /// Says on stderr where it serves. Beside JSON, only warns.
+    pub(super) fn note(&self, format: Format) {
+        let Self { name, version, inherited, server, from, newer, .. } = self;
         if let Some(newer) = newer {
             output::note(format_args!(
                 "warning: {name} version {version} is in the cluster and does not serve: version {newer} does (`versions` \
@@ -152,7 +190,7 @@ impl Pushed {
             ));
         } else if format == Format::Table {
             output::note(format_args!(
-                "{name} version {version} serves on {member}; `lineside models copies` shows its replicas"
+                "{name} version {version} serves on {server}; `lineside models copies` shows its replicas"
             ));
         }
         if let Some(from) = from.filter(|from| format == Format::Table && from != version) {
@@ -161,8 +199,14 @@ impl Pushed {
                 inherited.join(", ")
             ));
         }
-        Ok(Exit::Ok)
     }
+}
+
+/// Hashes files on another thread. For a large model, that takes longer than a connection lives without keep-alives.
+async fn hash(files: Arc<BTreeMap<String, PathBuf>>) -> io::Result<Manifest> {
+    let (sender, manifest) = oneshot::channel();
+    thread::Builder::new().spawn(move || drop(sender.send(Manifest::of_files(&files))))?;
+    manifest.await.map_err(io::Error::other)?
 }
 
 /// A directory for inherited files.

@@ -106,19 +106,22 @@ impl<'a> Source<'a> {
 
     /// The task of the serving version of a model for images.
     pub(crate) async fn image_task(&self, name: &str) -> Result<Option<TaskInfo>, Failure> {
-        let task = |model: &ModelInfo| {
-            model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT).cloned()
-        };
-        let rows = members(self.client).await?.members;
-        let Some((row, model)) = serving(&rows, name) else { return Ok(None) };
-        // The member list is shortened where it has no room.
-        if let Some(task) = task(model).filter(|task| task.output.is_some() && !task.settings.is_empty()) {
-            return Ok(Some(task));
-        }
-        let params = ModelParams { model: model.name.clone(), version: Some(model.version) };
-        let asked = self.client.ask_member(row.node, method::MODELS_GET, &params).await;
-        Ok(task(&asked.map_err(|error| not_answered(&error))?))
+        let engine = serving_in_full(self.client, name).await?.and_then(|model| model.engine);
+        Ok(engine.and_then(|engine| engine.tasks.into_iter().find(|task| task.section == TaskInfo::PREDICT)))
     }
+}
+
+/// The version of a model that requests get, with the details of its tasks.
+pub(crate) async fn serving_in_full(client: &Client, name: &str) -> Result<Option<ModelInfo>, Failure> {
+    let rows = members(client).await?.members;
+    let Some((row, model)) = serving(&rows, name) else { return Ok(None) };
+    // The member list is shortened where it has no room.
+    if model.engine.iter().flat_map(|engine| &engine.tasks).any(|task| !task.settings.is_empty()) {
+        return Ok(Some(model.clone()));
+    }
+    let params = ModelParams { model: model.name.clone(), version: Some(model.version) };
+    let asked = client.ask_member(row.node, method::MODELS_GET, &params).await;
+    asked.map(Some).map_err(|error| not_answered(&error))
 }
 
 /// The version of a model that requests get, with a member that has it.
@@ -168,6 +171,15 @@ impl Pages<'_> {
         self.recording = found.recording;
         self.unreachable.extend(found.unreachable);
         Ok(Some(found.records))
+    }
+
+    /// Returns the records of all pages.
+    pub(crate) async fn all(&mut self) -> Result<Vec<Record>, Failure> {
+        let mut records = Vec::new();
+        while let Some(page) = self.next().await? {
+            records.extend(page);
+        }
+        Ok(records)
     }
 
     /// Whether older records follow those that were returned.

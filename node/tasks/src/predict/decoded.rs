@@ -3,10 +3,16 @@
 use std::{borrow::Cow, fmt};
 
 use bytes::Bytes;
+use lineside_wire::{Datatype, image_check::Measures};
 
 use super::{
+    geometry::Geometry,
     image::decode,
+    measure::measure,
+    pixels::Elements,
     raster::{Format, Raster},
+    resample::resample,
+    settings::{Channels, Filter, Layout, Resize},
 };
 
 /// The upright pixels of an image file.
@@ -37,6 +43,25 @@ impl DecodedImage {
     #[must_use]
     pub const fn size(&self) -> [u32; 2] {
         self.size
+    }
+
+    /// What an image check finds in it.
+    #[must_use]
+    pub fn measures(&self) -> Measures {
+        measure(&self.whole())
+    }
+
+    /// Its red, green and blue planes, as a model with a UINT8 input of this size and the default settings gets them.
+    #[must_use]
+    pub fn stretched(&self, size: [u32; 2]) -> Vec<u8> {
+        let placement = Geometry::of(Resize::Stretch, size).place(self.size);
+        let (channels, layout, datatype) = (Channels::Rgb, Layout::Nchw, Datatype::Uint8);
+        let elements = Elements { channels, layout, datatype, scale: 1.0, mean: Vec::new(), std: Vec::new() };
+        elements.of(&resample(&self.whole(), &placement, Filter::Bilinear, [0; 3], 1))
+    }
+
+    fn whole(&self) -> Raster<'_> {
+        self.crop([0, 0, self.size[0], self.size[1]], false)
     }
 
     /// A view of a region that lies inside the image and is not empty. A resize reads no pixel beyond it.

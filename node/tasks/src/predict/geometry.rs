@@ -101,7 +101,7 @@ impl Geometry {
         resized.map(|side| ((side.min(f64::from(INPUT_SIDE_MAX)) / stride).floor() * stride).max(stride))
     }
 
-    #[cfg(test)]
+    /// With DETR's longest side, and no further settings.
     pub(super) const fn of(resize: Resize, size: [u32; 2]) -> Self {
         Self {
             resize,

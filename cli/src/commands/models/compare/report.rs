@@ -23,7 +23,7 @@ pub(super) struct Comparison {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     model: String,
     /// The model or pipeline whose records were replayed.
     records_of: String,
@@ -44,6 +44,9 @@ pub(super) struct Report {
     /// Records whose images could not be fetched.
     skipped: Vec<RecordId>,
     unreachable: Vec<String>,
+    /// Whether the candidate has just been taught. That command has no `--limit`.
+    #[serde(skip)]
+    is_of_teaching: bool,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -168,6 +171,24 @@ impl Report {
         }
     }
 
+    /// The same for a candidate that has just been taught, whose path is a temporary one.
+    pub(crate) fn of_teaching(mut self) -> Self {
+        "just taught".clone_into(&mut self.candidate.name);
+        Self { is_of_teaching: true, ..self }
+    }
+
+    /// What speaks against the candidate: it passes parts that the serving version fails, and no correction agrees.
+    pub(crate) fn objections(&self) -> Option<String> {
+        let passes = |change: &&Change| {
+            (change.serving.verdict, change.candidate.verdict) == (Verdict::Nok, Verdict::Ok)
+                && !change.is_confirmed()
+        };
+        let ids = Vec::from_iter(self.changes.iter().filter(passes).map(|change| change.id.to_string()));
+        (!ids.is_empty()).then(|| {
+            format!("records of {} would change from NOK to OK: {}", self.records_of, output::first(&ids))
+        })
+    }
+
     fn totals(&self) -> Table {
         let mut table = Table::new([
             "",
@@ -237,7 +258,8 @@ impl fmt::Display for Report {
             writeln!(f, "The candidate inherits {}.", self.candidate.inherited.join(", "))?;
         }
         if self.more {
-            writeln!(f, "These are the newest images: --limit replays more.")?;
+            let remedy = if self.is_of_teaching { "`lineside models compare`" } else { "--limit" };
+            writeln!(f, "These are the newest images: {remedy} replays more.")?;
         }
         if !self.skipped.is_empty() {
             let ids: Vec<_> = self.skipped.iter().map(ToString::to_string).collect();

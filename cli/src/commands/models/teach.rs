@@ -1,0 +1,246 @@
+//! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach` has the method.
+//!
+//! ```text
+//!   folders, records ─> store ─> learn ─> files ─> publish: compare, push
+//!                       copies   scores   a version
+//! ```
+//!
+//! The cluster is asked before and after, by separate connections: learning blocks this thread for minutes.
+
+mod backbone;
+mod files;
+mod folders;
+mod learn;
+mod publish;
+mod records;
+mod serving;
+mod store;
+mod workers;
+
+use std::{collections::BTreeSet, path::PathBuf};
+
+use clap::Args;
+use lineside_certs::roles;
+use lineside_teach::{Backbone, Example, Examples, GOOD_MIN, Label, Region, Report, SIZE, SIZES};
+use lineside_wire::{ModelName, ModelVersion, method};
+use serde::Serialize;
+
+use self::{
+    learn::{Framing, Teacher},
+    publish::{Publication, Publisher},
+    records::Recorded,
+    serving::Serving,
+    store::{Store, TeachingSet},
+};
+use super::{check::opening_by, versions::sharing};
+use crate::{
+    args::flags,
+    commands::{
+        connect::members,
+        records::{CommonArgs, source::Source},
+    },
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, Progress},
+};
+
+/// `lineside models teach`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Use about 50 good images, from the camera that the model will get. Exits with 3 if the \
+                        model needs --accept."
+)]
+pub(super) struct TeachArgs {
+    /// The model's name; it gets the next version
+    name: ModelName,
+    /// A folder with images of good parts; repeatable
+    #[arg(long, value_name = "DIR", required_unless_present = "records")]
+    good: Vec<PathBuf>,
+    /// A folder with images of bad parts, which set the threshold and show what is missed; repeatable
+    #[arg(long, value_name = "DIR")]
+    bad: Vec<PathBuf>,
+    /// Add this station's corrected records; without --good, to the images that taught the serving version
+    #[arg(long, value_name = "STATION")]
+    records: Option<String>,
+    /// Also add its records whose verdict nobody has confirmed
+    #[arg(long, requires = "records")]
+    model_labelled: bool,
+    /// Look only at this part of the image, in pixels [default: all of it]
+    #[arg(long, value_name = "LEFT,TOP,RIGHT,BOTTOM")]
+    region: Option<Region>,
+    /// See as many pixels as a square of this side has; twice the size finds smaller defects in five times the time
+    /// [default: 224]
+    #[arg(long, value_name = "PIXELS", value_parser = clap::value_parser!(u32).range(i64::from(*SIZES.start())..=i64::from(*SIZES.end())))]
+    size: Option<u32>,
+    /// Leave out the limits for brightness, contrast and sharpness
+    #[arg(long)]
+    no_image_check: bool,
+    /// Write it to DIR/NAME instead of pushing it
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// Push it even if it passes a part that the serving version fails, or that version was not taught
+    #[arg(long, conflicts_with = "to")]
+    accept: bool,
+    /// The file model.safetensors of facebook/dinov2-small [default: downloaded once from Hugging Face]
+    #[arg(long, value_name = "FILE")]
+    backbone: Option<PathBuf>,
+    /// The ONNX Runtime library [default: searched for]
+    #[arg(long, value_name = "PATH")]
+    onnxruntime: Option<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// What is known before the backbone runs.
+#[derive(Default)]
+struct Inputs {
+    examples: Examples,
+    /// The serving version's images, if they teach again.
+    earlier: Vec<Example>,
+    /// Its flags, in that case.
+    framing: Option<Framing>,
+    serving: Option<Serving>,
+    /// The hashes of record images that got the verdict NOK.
+    recorded_nok: BTreeSet<String>,
+}
+
+/// The command's JSON.
+#[derive(Serialize)]
+struct Taught<'a> {
+    name: &'a ModelName,
+    /// `None` if it was not pushed.
+    version: Option<ModelVersion>,
+    /// With `--to`.
+    path: Option<PathBuf>,
+    report: &'a Report,
+    #[serde(flatten)]
+    publication: &'a Publication,
+}
+
+impl TeachArgs {
+    pub(super) fn run(self) -> Outcome {
+        let library = flags([("node.onnxruntime", "--onnxruntime", self.onnxruntime.clone())]);
+        let config = self.common.connect.settings().clone().load(library)?.config;
+        let (opening, format) = (opening_by(&config)?, self.common.format());
+        // What would stop the last step is found before the first.
+        self.to.iter().try_for_each(|to| files::next_version(to, &self.name).map(drop))?;
+        let mut progress = Progress::start(format == Format::Json);
+        let store = Store::open(&config.data_dir(), &mut progress)?;
+        let Inputs { mut examples, framing, serving, recorded_nok, .. } =
+            self.gather(&store, &mut progress)?;
+
+        let mut teacher = Teacher { store: &store, library: &opening.library, progress: &mut progress };
+        let survey = teacher.survey(&mut examples)?;
+        self.check_counts(&examples)?;
+        let (framing, layout) = survey.framing(self.flags_over(framing), &mut examples)?;
+        let limits = framing.image_check.then(|| survey.limits(&mut examples));
+        let weights = backbone::read(self.backbone.as_deref(), format)?;
+        let (model, report) = teacher.learn(&Backbone::new(&weights), &layout, &examples)?;
+        drop(weights);
+        let settings = files::settings(limits.as_ref(), serving.as_ref());
+        let version = files::Version { model, settings, report: &report };
+        let set = TeachingSet::new(framing, examples.all());
+        drop(progress);
+        output::note_if_unoptimised();
+        if format == Format::Table {
+            output::data(&report)?;
+        }
+
+        let mut publication = Publication::default();
+        let (number, path) = if let Some(to) = &self.to {
+            store.save(report.model_sha256(), &set)?;
+            let (number, path) = version.write(to, &self.name)?;
+            (Some(number), Some(path))
+        } else {
+            let (_, folder) = version.write(store.work(), &self.name)?;
+            let newly_missed = report.missed().filter(|image| recorded_nok.contains(&image.sha256));
+            let publisher = Publisher {
+                args: &self,
+                config: &config,
+                opening: &opening,
+                store: &store,
+                examples: &examples,
+                folder,
+                newly_missed: newly_missed.map(|image| image.name.clone()).collect(),
+            };
+            publication = publisher.publish(|| store.save(report.model_sha256(), &set))?;
+            (publication.version(), None)
+        };
+        Taught { name: &self.name, version: number, path, report: &report, publication: &publication }
+            .print(format)
+    }
+
+    /// Copies the images into the store, and asks the cluster what serves.
+    fn gather(&self, store: &Store, progress: &mut Progress) -> Result<Inputs, Failure> {
+        let mut inputs = Inputs::default();
+        if self.to.is_none() || self.records.is_some() {
+            let method = if self.to.is_none() { method::MODELS_OFFER } else { roles::RECORDS_QUERY };
+            let asked = self.common.connect.clone().run_for(Some(method), async |client| {
+                if self.to.is_none() {
+                    sharing(&members(client).await?.members)?;
+                }
+                inputs.serving = Box::pin(Serving::find(client, &self.name, store.work())).await?;
+                if let Some(station) = &self.records {
+                    let source = Source::find(client).await?;
+                    let recorded = Recorded { source: &source, store, name: &self.name, station };
+                    Box::pin(recorded.gather(self, &mut inputs, progress)).await?;
+                }
+                Ok(Exit::Ok)
+            });
+            asked.map_err(|failure| match self.records {
+                None => failure.or_else_try("to teach without a cluster, add --to DIR."),
+                Some(_) => failure,
+            })?;
+        }
+        for (label, folders) in [(Label::Good, &self.good), (Label::Bad, &self.bad)] {
+            folders::add(folders, label, store, &mut inputs.examples, progress)?;
+        }
+        // Last, so that an image which has been moved to the other folder has its new label.
+        inputs.earlier.drain(..).for_each(|image| inputs.examples.add(image));
+        inputs.examples.limit();
+        Ok(inputs)
+    }
+
+    fn check_counts(&self, examples: &Examples) -> Result<(), Failure> {
+        let [good, bad] = [Label::Good, Label::Bad].map(|label| examples.with_label(label).len());
+        let left_out = examples.left_out.iter().map(|image| format!("{} ({})", image.name, image.reason));
+        let left_out = output::first(&Vec::from_iter(left_out)).replace(char::is_control, "?");
+        let why = if left_out.is_empty() { left_out } else { format!("left out: {left_out}") };
+        if good < GOOD_MIN {
+            let what = format!("there are {good} good images, and teaching needs at least {GOOD_MIN}");
+            return Err(Failure::new(Exit::Failure, what, why, "use about 50, each of another part"));
+        }
+        if bad == 0 && !self.bad.is_empty() {
+            let remedy = "name a folder with JPEG, PNG, BMP or TIFF files, or leave out --bad";
+            return Err(Failure::new(Exit::Failure, "--bad has no usable image", why, remedy));
+        }
+        Ok(())
+    }
+
+    /// The flags, and where one is not given the value of the version whose images teach again.
+    fn flags_over(&self, earlier: Option<Framing>) -> Framing {
+        let earlier =
+            earlier.unwrap_or(Framing { region: None, image_size: None, size: SIZE, image_check: true });
+        Framing {
+            region: self.region.or(earlier.region),
+            // An earlier region is in the pixels of the earlier images, also if the camera has been set to others since.
+            image_size: earlier.image_size.filter(|_| self.region.is_none() && earlier.region.is_some()),
+            size: self.size.unwrap_or(earlier.size),
+            image_check: earlier.image_check && !self.no_image_check,
+        }
+    }
+}
+
+impl Taught<'_> {
+    fn print(&self, format: Format) -> Outcome {
+        match (format, &self.path) {
+            (Format::Json, _) => output::json(self)?,
+            (Format::Table, Some(path)) => output::note(format_args!(
+                "\n{} is in {1}; copy it into a model repository, or run `lineside models push {1}`",
+                self.name,
+                path.display()
+            )),
+            (Format::Table, None) => {}
+        }
+        self.publication.outcome(self.name, format)
+    }
+}

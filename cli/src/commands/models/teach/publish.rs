@@ -1,0 +1,207 @@
+//! Compares a taught version with the serving one, and pushes it if nothing speaks against that.
+
+use std::{collections::BTreeSet, path::PathBuf};
+
+use lineside_client::Client;
+use lineside_node::{Opening, Sha256};
+use lineside_records::{Filter, Record, Verdict};
+use lineside_teach::Examples;
+use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelVersion, method};
+use serde::Serialize;
+
+use super::{
+    super::{
+        compare::{self, Candidate, Comparer, Subject},
+        push::{Pushed, Upload},
+    },
+    TeachArgs,
+    serving::Serving,
+    store::Store,
+};
+use crate::{
+    commands::{connect::members, records::source::Source},
+    config::Config,
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, Progress},
+};
+
+/// The newest records that are replayed, by verdict. Each takes two runs, and a NOK that would pass matters most.
+const REPLAYED: [(Verdict, usize); 2] = [(Verdict::Nok, 200), (Verdict::Ok, 50)];
+
+pub(super) struct Publisher<'a> {
+    pub(super) args: &'a TeachArgs,
+    pub(super) config: &'a Config,
+    pub(super) opening: &'a Opening,
+    pub(super) store: &'a Store,
+    pub(super) examples: &'a Examples,
+    /// The version's files.
+    pub(super) folder: PathBuf,
+    /// Records with the verdict NOK that taught as bad images, and pass.
+    pub(super) newly_missed: Vec<String>,
+}
+
+/// What became of a version.
+#[derive(Default, Serialize)]
+pub(super) struct Publication {
+    /// For the model, and for each pipeline with it as a step, if it has records that did not teach.
+    comparisons: Vec<compare::Report>,
+    /// Why it needs `--accept`.
+    objections: Vec<String>,
+    pushed: Option<Pushed>,
+}
+
+impl Publisher<'_> {
+    /// Calls `before_push` once it is certain that the version is pushed.
+    pub(super) fn publish(
+        &self,
+        before_push: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<Publication, Failure> {
+        let (name, format) = (&self.args.name, self.args.common.format());
+        let mut publication = Publication::default();
+        let connect = || self.args.common.connect.clone();
+        connect()
+            .run(async |client| Box::pin(self.examine(client, &mut publication)).await.map(|()| Exit::Ok))?;
+        if format == Format::Table {
+            publication.comparisons.iter().try_for_each(|report| output::data(format_args!("\n{report}")))?;
+        }
+        if publication.objections.is_empty() || self.args.accept {
+            before_push()?;
+            let upload = Upload::of(&self.folder, Some(name.clone()))?;
+            // A new connection: unloading both versions and reading the files has blocked this thread for seconds.
+            connect().run_for(Some(method::MODELS_OFFER), async |client| {
+                publication.pushed = Some(Box::pin(upload.push(client, format)).await?);
+                Ok(Exit::Ok)
+            })?;
+        }
+        Ok(publication)
+    }
+
+    /// Asks again what serves: somebody may have pushed meanwhile.
+    async fn examine(&self, client: &Client, found: &mut Publication) -> Result<(), Failure> {
+        let (name, rows) = (&self.args.name, members(client).await?.members);
+        if !self.newly_missed.is_empty() {
+            found
+                .objections
+                .push(format!("it passes bad images that were NOK: {}", output::first(&self.newly_missed)));
+        }
+        let Some(serving) = Box::pin(Serving::find(client, name, self.store.work())).await? else {
+            if models(&rows).any(|model| model.name == *name) {
+                found.objections.push(format!(
+                    "the cluster has a model {name} that does not serve, and cannot be compared"
+                ));
+            }
+            return Ok(());
+        };
+        if !serving.is_taught {
+            found.objections.push(format!("the serving {} was not taught", serving.description));
+        }
+        for replayed in [name.clone()].into_iter().chain(pipelines_with(&rows, name)) {
+            match Box::pin(self.compare(client, &replayed)).await {
+                Ok(None) => {}
+                Ok(Some(report)) => {
+                    found.objections.extend(report.objections());
+                    found.comparisons.push(report);
+                }
+                Err(failure) => {
+                    found.objections.push(format!("{replayed} cannot be compared: {}", failure.why()));
+                }
+            }
+        }
+        if found.comparisons.is_empty() && found.objections.is_empty() {
+            let description = &serving.description;
+            output::note(format_args!(
+                "note: there are no other recorded images to compare it with {description} on"
+            ));
+        }
+        Ok(())
+    }
+
+    /// `None` if `replayed` has no recorded image that did not teach.
+    async fn compare(
+        &self,
+        client: &Client,
+        replayed: &ModelName,
+    ) -> Result<Option<compare::Report>, Failure> {
+        let source = Source::find(client).await?;
+        let (mut records, mut more, mut unreachable) = (Vec::<Record>::new(), false, Vec::new());
+        for (verdict, limit) in REPLAYED {
+            let (model, verdicts) = (Some(replayed.to_string()), vec![verdict]);
+            let mut pages =
+                source.search(Filter { model, verdicts, has_image: Some(true), ..Filter::default() }, limit);
+            records.extend(pages.all().await?);
+            more |= pages.has_more();
+            unreachable.extend(pages.unreachable());
+        }
+        if !unreachable.is_empty() {
+            return Err(Failure::new(
+                Exit::Unreachable,
+                format!("{} could not be asked", unreachable[0]),
+                "",
+                "",
+            ));
+        }
+        let candidate = Candidate::Path(self.folder.clone());
+        let subject = Subject { name: &self.args.name, replayed, candidate: &candidate, inherits: false };
+        let mut progress = Progress::start(self.args.common.format() == Format::Json);
+        // Loading both versions takes seconds, so it waits for the first image.
+        let mut comparer = None;
+        for record in &records {
+            let image = source.image(record).await?;
+            if self.examples.contains(&Sha256::of(&image)) {
+                continue;
+            }
+            let comparer = match &mut comparer {
+                Some(comparer) => comparer,
+                None => {
+                    progress.stage(format_args!(
+                        "comparing it with the serving version, on records of {replayed}"
+                    ));
+                    let started = Comparer::start(client, &subject, self.config, self.opening, &mut progress);
+                    comparer.insert(Box::pin(started).await?)
+                }
+            };
+            comparer.add(record, &image, &mut progress).await;
+        }
+        let report = comparer.map(|comparer| comparer.report(more, Vec::new())).transpose()?;
+        Ok(report.map(compare::Report::of_teaching))
+    }
+}
+
+impl Publication {
+    pub(super) fn version(&self) -> Option<ModelVersion> {
+        self.pushed.as_ref().map(Pushed::version)
+    }
+
+    /// Says where it serves, or why it does not.
+    pub(super) fn outcome(&self, name: &ModelName, format: Format) -> Outcome {
+        match &self.pushed {
+            Some(pushed) => pushed.note(format),
+            None if self.objections.is_empty() => {}
+            None => {
+                let remedy = "to push it anyway, run the command again with --accept";
+                return Err(Failure::new(
+                    Exit::Degraded,
+                    format!("{name} is not pushed"),
+                    self.objections.join("; "),
+                    remedy,
+                ));
+            }
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+fn models(rows: &[MemberRow]) -> impl Iterator<Item = &ModelInfo> {
+    rows.iter().flat_map(|row| &row.member).flat_map(|member| &member.models)
+}
+
+/// The pipelines that have this model as a step.
+fn pipelines_with(rows: &[MemberRow], name: &ModelName) -> BTreeSet<ModelName> {
+    let value = format!("\"{name}\"");
+    let has_step = |model: &&ModelInfo| {
+        let mut settings =
+            model.engine.iter().flat_map(|engine| &engine.tasks).flat_map(|task| &task.settings);
+        settings.any(|setting| setting.key.starts_with("steps.") && setting.value == value)
+    };
+    models(rows).filter(has_step).map(|model| model.name.clone()).collect()
+}

@@ -1,0 +1,52 @@
+//! Spreads the images of one step over a few threads.
+
+use std::{
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
+    thread,
+};
+
+use crate::{exit::Failure, output::Progress};
+
+/// Most threads: each holds the backbone and a decoded image.
+const THREADS_MAX: usize = 4;
+
+/// Calls `work` for each index below `count`, and returns the results in that order. Each thread has the state that `start`
+/// gives it. The first error ends all.
+pub(super) fn for_each<S, T: Send>(
+    (progress, step): (&mut Progress, &str),
+    count: usize,
+    start: impl Fn() -> Result<S, Failure> + Sync,
+    work: impl Fn(&mut S, usize) -> Result<T, Failure> + Sync,
+) -> Result<Vec<T>, Failure> {
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let (next, start, work) = (&AtomicUsize::new(0), &start, &work);
+    thread::scope(|scope| {
+        let (sender, receiver) = mpsc::sync_channel(threads);
+        for sender in vec![sender; threads] {
+            scope.spawn(move || {
+                // The line's own inspections may run on this machine.
+                lineside_node::yield_to_the_network();
+                let mut state = match start() {
+                    Ok(state) => state,
+                    Err(failure) => return drop(sender.send(Err(failure))),
+                };
+                let indices = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                for index in indices.take_while(|index| *index < count) {
+                    if sender.send(work(&mut state, index).map(|result| (index, result))).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+        let mut results = Vec::with_capacity(count);
+        for result in receiver {
+            results.push(result?);
+            progress.step(format_args!("{step}: {} of {count}", results.len()));
+        }
+        results.sort_by_key(|(index, _)| *index);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
+    })
+}

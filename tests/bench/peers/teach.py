@@ -1,0 +1,215 @@
+"""What a taught model finds and costs: `just bench teach`. Takes about twenty minutes."""
+
+import argparse
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import onnx.utils
+import onnxruntime
+from harness import ROOT, Member
+from PIL import Image
+from recipes import parts
+
+CORES = len(os.sched_getaffinity(0))
+CELLS = ROOT / "target/elpv/elpv_dataset/data"
+DRAWS, ROUNDS = 5, 3
+TAUGHT_GOOD, TAUGHT_BAD, TESTED = 30, 10, 100
+CAMERA = (2448, 2048)
+
+
+@dataclass(frozen=True)
+class Draw:
+    good: list[Path]
+    bad: list[Path]
+    test_good: list[Path]
+    test_bad: list[Path]
+
+
+@dataclass(frozen=True)
+class Taught:
+    report: dict[str, Any]
+    model: Path
+    seconds: float
+    peak_mb: float
+
+
+def cells() -> tuple[list[Path], list[Path]]:
+    """Monocrystalline cells that their authors label as certainly good, and as certainly defective."""
+    rows = [line.split() for line in (CELLS / "labels.csv").read_text().splitlines()]
+    good, bad = ([CELLS / file for file, share, kind in rows if kind == "mono" and float(share) == wanted] for wanted in (0, 1))
+    return good, bad
+
+
+def sample_parts(home: Path) -> tuple[list[Path], list[Path]]:
+    random, found = np.random.default_rng(1), list[list[Path]]([[], []])
+    for at in range(600):
+        label = at % 2 * (1 + at // 2 % 4)
+        found[at % 2].append(home / f"part-{at}.png")
+        Image.fromarray(parts.render(label, random)).save(found[at % 2][-1])
+    return found[0], found[1]
+
+
+def draw(seed: int, good: list[Path], bad: list[Path]) -> Draw:
+    random = np.random.default_rng(seed)
+    good, bad = ([files[at] for at in random.permutation(len(files))] for files in (good, bad))
+    return Draw(good[:TAUGHT_GOOD], bad[:TAUGHT_BAD], good[-TESTED:], bad[-TESTED:])
+
+
+def teach(binary: Path, home: Path, good: Sequence[Path], bad: Sequence[Path] = ()) -> Taught:
+    """Writes the model `taught` into `home/models`, from an empty data directory."""
+    shutil.rmtree(home, ignore_errors=True)
+    command: list[str | Path] = [binary, "models", "teach", "taught", "--to", home / "models", "--data-dir", home / "data"]
+    for name, files in [("good", good), ("bad", bad)]:
+        if files:
+            (home / name).mkdir(parents=True)
+            command += [f"--{name}", home / name]
+        for file in files:
+            (home / name / file.name).symlink_to(file)
+    begun = time.perf_counter()
+    # Not getrusage: a child of this process would start with its peak.
+    done = subprocess.run(["/usr/bin/time", "--format=%M", *command, "--json"], capture_output=True, text=True, check=True)
+    seconds, peak_kb = time.perf_counter() - begun, int(done.stderr.split()[-1])
+    return Taught(json.loads(done.stdout)["report"], home / "models/taught/1/model.onnx", seconds, peak_kb / 1000)
+
+
+def serving(binary: Path, home: Path) -> Member:
+    return Member(home, models=home / "models", binary=binary, settings={"LINESIDE__GATEWAY__DEADLINE": "60s"})
+
+
+def scores(member: Member, files: Sequence[Path]) -> list[float]:
+    """With a request for each core at a time. An image that fails the image check is not OK, and so counts as 1."""
+
+    def score(file: Path) -> float:
+        response = member.post("/v2/models/taught/predict", file.read_bytes())
+        assert response.status == 200 or b"IMAGE_CHECK_FAILED" in response.body, response
+        return float(response.json()["anomaly"]["score"]) if response.status == 200 else 1.0
+
+    with ThreadPoolExecutor(CORES) as pool:
+        return list(pool.map(score, files))
+
+
+def auroc(good: Sequence[float], bad: Sequence[float]) -> float:
+    return float(50 + 50 * np.sign(np.subtract.outer(bad, good)).mean())
+
+
+def patchcore(images: Draw, backbone: str) -> float:
+    """anomalib's defaults: layers 2 and 3 at 256 pixels, a coreset of a tenth, 9 neighbours."""
+    import torch
+    from anomalib.models import Patchcore
+    from torchvision.transforms.functional import to_tensor
+
+    torch.manual_seed(1)
+    model = Patchcore(backbone=backbone, visualizer=False, evaluator=False)
+
+    def run(file: Path) -> Any:
+        with torch.no_grad():
+            return model.model(model.pre_processor.transform(to_tensor(Image.open(file).convert("RGB")))[None])
+
+    model.model.train()
+    for file in images.good:
+        run(file)
+    model.fit()
+    model.eval()
+    return auroc(*([run(file).pred_score.item() for file in files] for files in (images.test_good, images.test_bad)))
+
+
+def quality(binary: Path, home: Path, name: str, files: tuple[list[Path], list[Path]], peer: str | None) -> None:
+    print(f"\n{name}: draw, AUROC, PatchCore's, and for good rejected and bad missed: in the test (reported interval)")
+    rows = []
+    for seed in range(DRAWS):
+        images = draw(seed, *files)
+        report = teach(binary, home / "run", images.good, images.bad).report
+        with serving(binary, home / "run") as member:
+            member.wait_for_models(["taught"])
+            good, bad = scores(member, images.test_good), scores(member, images.test_bad)
+        [chosen] = [row for row in report["thresholds"] if row["chosen"]]
+        shares = [float(np.mean(np.greater(good, 0.5))), float(np.mean(np.less_equal(bad, 0.5)))]
+        rates = list(zip(shares, [chosen["good_rejected"], chosen["bad_missed"]], strict=True))
+        is_within = all(rate["low"] <= share <= rate["high"] for share, rate in rates)
+        rows.append([auroc(good, bad), patchcore(images, peer) if peer else np.nan, *shares, float(is_within)])
+        told = "  ".join(f"{share:.0%} ({rate['low']:.0%} to {rate['high']:.0%})" for share, rate in rates)
+        print(f"{seed}  {rows[-1][0]:.1f}  {rows[-1][1]:.1f}  {told}", flush=True)
+    ours, theirs, rejected, missed, within = np.mean(rows, axis=0)
+    print(f"mean  {ours:.1f}  {theirs:.1f}  {rejected:.0%}  {missed:.0%}; both rates within in {within * DRAWS:.0f} of {DRAWS}")
+
+
+def seconds(work: Callable[[], object]) -> float:
+    begun = time.perf_counter()
+    work()
+    return time.perf_counter() - begun
+
+
+def cost(binary: Path, home: Path) -> None:
+    photographs = []
+    for file in cells()[0][:500]:
+        photographs.append(home / f"{file.stem}.jpg")
+        Image.open(file).convert("RGB").resize(CAMERA).save(photographs[-1], quality=90)
+    print("\n50 images of 5 MP: teaching, serving them, ratio, peak memory")
+    fifty = []
+    for _ in range(ROUNDS):
+        fifty.append(teach(binary, home / "run", photographs[:50]))
+        with serving(binary, home / "run") as member:
+            member.wait_for_models(["taught"])
+            scores(member, photographs[:CORES])
+            served = seconds(lambda: scores(member, photographs[:50]))
+        last = fifty[-1]
+        print(f"{last.seconds:.1f} s  {served:.1f} s  {last.seconds / served:.2f}  {last.peak_mb:.0f} MB", flush=True)
+    small, usual = fifty[-1].model.stat().st_size, statistics.median(one.seconds for one in fifty)
+    many = teach(binary, home / "run", photographs)
+    sizes = f"{many.model.stat().st_size / 1e6:.1f} MB against {small / 1e6:.1f}"
+    print(f"500 images: {many.seconds / usual:.1f} times as long, peak {many.peak_mb:.0f} MB, file {sizes}")
+
+
+def one_part(binary: Path, home: Path) -> None:
+    """On one thread: the node's run of a cell's file, against Python's ONNX Runtime with the graph up to the vectors."""
+    files = cells()[0][:50]
+    model = teach(binary, home / "run", files).model
+    onnx.utils.extract_model(model, home / "backbone.onnx", ["image"], ["hidden_state"])
+    options = onnxruntime.SessionOptions()
+    options.intra_op_num_threads = 1
+    backbone = onnxruntime.InferenceSession(home / "backbone.onnx", options)
+    pixels = {"image": np.asarray(Image.open(files[0]).convert("RGB").resize((224, 224))).transpose(2, 0, 1)[None].copy()}
+    settings = model.with_name("model.toml")
+    settings.write_text("threads = 1\n" + settings.read_text())
+    with serving(binary, home / "run") as member:
+        member.wait_for_models(["taught"])
+        request = partial(member.call, "/v2/models/taught/predict", files[0].read_bytes())
+        pairs = [(seconds(request), seconds(lambda: backbone.run(None, pixels))) for _ in range(40)]
+    whole, alone = np.median(pairs, axis=0) * 1000
+    print(f"\none part over HTTP {whole:.0f} ms, the backbone alone {alone:.0f} ms: {whole / alone:.2f}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/dist/lineside")
+    parser.add_argument("--peer", default="wide_resnet50_2", help="PatchCore's backbone; empty for no peer")
+    parser.add_argument("--only", choices=["cells", "parts", "cost", "one-part"])
+    arguments = parser.parse_args()
+    binary = arguments.binary.resolve()
+    with tempfile.TemporaryDirectory() as directory:
+        home = Path(directory)
+        steps: dict[str, Callable[[], None]] = {
+            "cells": lambda: quality(binary, home, "solar cells", cells(), arguments.peer),
+            "parts": lambda: quality(binary, home, "sample parts", sample_parts(home), None),
+            "cost": lambda: cost(binary, home),
+            "one-part": lambda: one_part(binary, home),
+        }
+        for name, step in steps.items():
+            if arguments.only in (None, name):
+                step()
+
+
+if __name__ == "__main__":
+    main()
