@@ -27,7 +27,9 @@ export function json(model) {
   const onsubmit = submits(async (own, data) => {
     own.answer = await post(own, pathOf(model, "predict"), String(data.get("json")), { "Content-Type": "application/json" });
   });
-  return h("form", { onsubmit }, textField("JSON", "json", 3, specOf(model)?.example ?? ""), runButton(), tried.answer && prediction(tried.answer));
+  // Such a task may respond with any fields.
+  const response = tried.answer && h("pre", { class: "values", role: "status" }, JSON.stringify(tried.answer, null, 2));
+  return h("form", { onsubmit }, textField("JSON", "json", 3, specOf(model)?.example ?? ""), runButton(), response);
 }
 
 /** The text with its entities marked. @param {{text: string, entities: {label: string, start: number, end: number}[]}} answer */
