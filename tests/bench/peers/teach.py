@@ -1,6 +1,7 @@
 """What a taught model finds and costs: `just bench teach`. Takes about twenty minutes."""
 
 import argparse
+import ctypes
 import json
 import os
 import shutil
@@ -27,6 +28,7 @@ CELLS = ROOT / "target/elpv/elpv_dataset/data"
 DRAWS, ROUNDS = 5, 3
 TAUGHT_GOOD, TAUGHT_BAD, TESTED = 30, 10, 100
 CAMERA = (2448, 2048)
+M_MMAP_THRESHOLD = -3
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,8 @@ def patchcore(images: Draw, backbone: str) -> float:
     from anomalib.models import Patchcore
     from torchvision.transforms.functional import to_tensor
 
+    # Otherwise the temporary arrays of the coreset's loop fragment the heap, which grows past 24 GB.
+    ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, 8 << 20)
     torch.manual_seed(1)
     model = Patchcore(backbone=backbone, visualizer=False, evaluator=False)
 
