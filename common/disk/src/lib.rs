@@ -16,6 +16,7 @@
 pub mod cut;
 mod owner;
 mod private;
+mod program;
 pub mod secret;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use cut::Step;
 
 pub use owner::{make_private_subdirectory, open_to_append};
 pub use private::{Unsafe, check_directory, check_secret, tighten_if_empty};
+pub use program::own_program;
 pub use worker::{FileWorkError, FileWorker};
 
 /// How old an unfinished file is that nobody works on any more: a write takes well under a second.

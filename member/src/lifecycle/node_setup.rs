@@ -45,10 +45,10 @@ pub(crate) fn start_node(
         on_demand: config.node.on_demand,
         memory_max: (config.node.memory_max.0 != 0).then_some(config.node.memory_max.0),
         trial: config.node.trial.then(|| trial(&config.node)).transpose()?,
-        schema_trial: own_program()
+        schema_trial: lineside_disk::own_program()
             .ok()
             .map(|program| SchemaValidator { program, arguments: vec!["try-model".into()] }),
-        isolation: own_program().ok().map(|program| IsolationConfig {
+        isolation: lineside_disk::own_program().ok().map(|program| IsolationConfig {
             program,
             arguments: vec!["run-model".into()],
             record: state_directory(config).join("runs"),
@@ -74,7 +74,7 @@ fn control(node: &config::Node) -> ModelControl {
 
 /// Models are tried by this program itself.
 pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
-    let program = own_program().or_fail(
+    let program = lineside_disk::own_program().or_fail(
         FailureKind::Failed,
         "cannot validate models in a separate process: this program's file is not found",
         "start it by its full path, or set node.trial to false",
@@ -85,12 +85,6 @@ pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
         time_max: node.trial_time_max,
         memory_max: node.trial_memory_max.map_or_else(usable_memory, |size| size.0),
     })
-}
-
-/// The file of what runs here, also when an update has put another one in its place.
-fn own_program() -> std::io::Result<std::path::PathBuf> {
-    let own = std::path::PathBuf::from("/proc/self/exe");
-    if own.exists() { Ok(own) } else { std::env::current_exe() }
 }
 
 /// Three quarters of the machine's memory, so that models that take all they can do not make the system end something else. Where the system does not tell, as much as any model of 2 GiB needs.
