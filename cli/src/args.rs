@@ -66,6 +66,8 @@ enum Command {
     Ping(commands::ping::PingArgs),
     /// List the stations, or trigger one
     Stations(commands::stations::StationsArgs),
+    /// List the cameras that this machine finds
+    Cameras(commands::cameras::CamerasArgs),
     /// List, correct and export inspection records
     Records(Box<commands::records::RecordsArgs>),
     /// Show upstreams, routes and budgets, or send test requests
@@ -107,6 +109,9 @@ enum Command {
     /// Run a model in a separate process; used by nodes
     #[command(hide = true)]
     RunModel(commands::isolated::IsolatedArgs),
+    /// Hold a GenICam camera in a separate process; used by stations
+    #[command(hide = true, name = lineside_station_genicam::SUBCOMMAND)]
+    RunCamera,
 }
 
 /// The groups of `--help`, each with its first command. A group ends where the next one begins.
@@ -219,6 +224,7 @@ impl Cli {
             Command::Bench(command) => command.run(),
             Command::Ping(args) => args.run(),
             Command::Stations(args) => args.run(),
+            Command::Cameras(args) => args.run(),
             Command::Records(args) => args.run(),
             Command::Upstreams(args) => args.run(),
             Command::Explain(args) => args.run(),
@@ -226,6 +232,7 @@ impl Cli {
             Command::Man(args) => args.run(Self::command()),
             Command::TryModel(args) => args.run(),
             Command::RunModel(args) => args.run(),
+            Command::RunCamera => commands::cameras::run_for_station(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The commands, one file each: read arguments, call a crate, write the result.
 
 pub(crate) mod bench;
+pub(crate) mod cameras;
 pub(crate) mod certs;
 pub(crate) mod completions;
 pub(crate) mod config;

@@ -70,11 +70,13 @@ mod tests {
     #[test]
     fn the_lints_are_the_workspaces_but_for_unsafe_code() {
         let manifest = |text: &str| text.parse::<Table>().unwrap();
-        let ours = manifest(include_str!("../../Cargo.toml"))["lints"].as_table().unwrap().clone();
         let workspace = manifest(include_str!("../../../../Cargo.toml"));
         let mut expected = workspace["workspace"]["lints"].as_table().unwrap().clone();
         assert_eq!(expected["rust"]["unsafe_code"].as_str(), Some("forbid"));
         expected["rust"]["unsafe_code"] = "deny".into();
-        assert_eq!(ours, expected);
+        for text in [include_str!("../../Cargo.toml"), include_str!("../../../../station/genicam/Cargo.toml")]
+        {
+            assert_eq!(manifest(text)["lints"].as_table(), Some(&expected));
+        }
     }
 }

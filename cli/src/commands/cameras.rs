@@ -1,0 +1,123 @@
+//! `lineside cameras`: lists the cameras that this machine finds, each with its line for the settings.
+
+use std::{fmt::Write as _, fs};
+
+use clap::Args;
+use lineside_station_genicam::Device;
+use serde::Serialize;
+
+use crate::{
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, FormatArgs, Table},
+};
+
+/// Where Linux names video devices by their serial number, which a restart does not change.
+const VIDEO_DEVICES: &str = "/dev/v4l/by-id";
+
+/// `lineside cameras`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Finds GigE Vision and USB3 Vision cameras, with a broadcast on each network, and video devices."
+)]
+pub(crate) struct CamerasArgs {
+    /// The same as --output json
+    #[arg(long, conflicts_with = "output")]
+    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+#[derive(Serialize)]
+struct Found {
+    /// The value of a station's `camera`.
+    camera: String,
+    #[serde(flatten)]
+    device: Device,
+}
+
+impl CamerasArgs {
+    pub(crate) fn run(self) -> Outcome {
+        let mut found = video_devices();
+        match lineside_station_genicam::discover() {
+            Ok(devices) => {
+                found.extend(devices.into_iter().map(|device| Found { camera: url(&device.id), device }))
+            }
+            Err(why) if found.is_empty() => {
+                let remedy = "see docs/guides/cameras.md";
+                return Err(Failure::new(
+                    Exit::Failure,
+                    "cannot look for GigE Vision and USB3 Vision cameras",
+                    why,
+                    remedy,
+                ));
+            }
+            Err(why) => output::note(format_args!("GigE Vision and USB3 Vision cameras are left out: {why}")),
+        }
+        found.sort_by(|one, other| one.camera.cmp(&other.camera));
+        let format = if self.json { Format::Json } else { self.format.output };
+        format.write(listing(&found), &serde_json::json!({"cameras": found}))?;
+        Ok(Exit::Ok)
+    }
+}
+
+/// `lineside run-camera`.
+pub(crate) fn run_for_station() -> Outcome {
+    lineside_station_genicam::run().map(|()| Exit::Ok).map_err(|error| {
+        let remedy =
+            "stations run this command with a socket as its standard input; set a station's `camera` instead";
+        Failure::new(Exit::Failure, "no camera was opened", error, remedy)
+    })
+}
+
+fn video_devices() -> Vec<Found> {
+    let names = fs::read_dir(VIDEO_DEVICES)
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let device = |name: String| {
+        // A camera's other nodes carry metadata.
+        let model = name.strip_suffix("-video-index0")?.to_owned();
+        let camera = format!("{VIDEO_DEVICES}/{name}");
+        Some(Found {
+            device: Device { id: camera.clone(), model, protocol: "V4L2".to_owned(), ..Device::default() },
+            camera,
+        })
+    };
+    names.filter_map(device).collect()
+}
+
+/// Vendors' names have spaces, and a camera may call itself anything.
+fn url(id: &str) -> String {
+    let mut url = "genicam://".to_owned();
+    for byte in id.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
+            url.push(byte.into());
+        } else {
+            // Writing to a String cannot fail.
+            let _ = write!(url, "%{byte:02X}");
+        }
+    }
+    url
+}
+
+fn listing(found: &[Found]) -> String {
+    if found.is_empty() {
+        return "No camera was found. A GigE camera needs power, an address in a subnet of this machine, and UDP through \
+                the firewall.\nA network camera with RTSP or HTTP is not looked for: see docs/guides/cameras.md\n"
+            .to_owned();
+    }
+    let mut table = Table::new(["MODEL", "PROTOCOL", "ADDRESS", "SETTING"]);
+    for Found { camera, device } in found {
+        let model = format!("{} {}", device.vendor, device.model).trim().to_owned();
+        table.row([model, device.protocol.clone(), device.address.clone(), format!("camera = {camera:?}")]);
+    }
+    table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn id_stays_one_text_in_the_settings() {
+        assert_eq!(super::url("Allied Vision-\"7\"#"), "genicam://Allied%20Vision-%227%22%23");
+    }
+}

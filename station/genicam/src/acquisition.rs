@@ -1,0 +1,202 @@
+//! The camera's process. One thread controls the camera, and one forwards its frames.
+
+use std::{
+    fs,
+    io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
+    net::Shutdown,
+    os::{fd::AsFd as _, unix::net::UnixStream},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use lineside_wire::wall_clock;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::{
+    FrameHeader, Message, Settings,
+    aravis::{Buffer, Camera, Command, Stream},
+    counter::FrameCounter,
+    pixels::{Format, Layout},
+    setup,
+};
+
+/// Frames that Aravis can fill while one is forwarded. More would only hold older ones.
+const BUFFERS: usize = 4;
+
+/// Frames for which the socket has room. Linux's default loses most frames of 512 x 512 pixels.
+const SOCKET_FRAMES: usize = 2;
+const SOCKET_BYTES_MIN: usize = 1 << 20;
+
+/// Time between two checks that the camera is there. Without a frame, a dead camera looks like an idle one.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest wait of either thread before it looks whether the process ends.
+const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Serves the station at the standard input until that closes, a signal comes, or the camera fails.
+///
+/// # Errors
+/// The standard input is no station.
+pub fn run() -> io::Result<()> {
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    // Fails for a terminal, before that is waited for.
+    socket.peer_addr()?;
+    let (mut requests, mut line) = (BufReader::new(&socket), String::new());
+    requests.read_line(&mut line)?;
+    let settings: Settings = serde_json::from_str(&line)?;
+    socket.set_read_timeout(Some(WAKE_INTERVAL))?;
+    let station = Station { socket: Mutex::new(&socket), is_done: Arc::default() };
+    for signal in [SIGTERM, SIGINT, SIGHUP] {
+        signal_hook::flag::register(signal, Arc::clone(&station.is_done))?;
+    }
+    // A failure is reported before the release, which takes seconds if the camera is gone.
+    match setup::open(&settings.id) {
+        Ok(camera) => station.end(acquire(&camera, &settings, &mut requests, &station)),
+        Err(why) => station.end(Err(why)),
+    }
+    Ok(())
+}
+
+struct Station<'a> {
+    socket: Mutex<&'a UnixStream>,
+    is_done: Arc<AtomicBool>,
+}
+
+impl Station<'_> {
+    fn send(&self, message: &Message, file: &[&[u8]]) {
+        let mut line = serde_json::to_vec(message).expect("a message is plain data");
+        line.push(b'\n');
+        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        if [&line[..]].iter().chain(file).try_for_each(|part| socket.write_all(part)).is_err() {
+            self.is_done.store(true, Relaxed);
+        }
+    }
+
+    /// Ends both threads, and the stream of messages.
+    fn end(&self, outcome: Result<(), String>) {
+        if let Err(why) = outcome {
+            self.send(&Message::Failed(why), &[]);
+        }
+        self.is_done.store(true, Relaxed);
+        drop(self.socket.lock().unwrap_or_else(PoisonError::into_inner).shutdown(Shutdown::Write));
+    }
+}
+
+fn acquire(
+    camera: &Camera,
+    settings: &Settings,
+    requests: &mut BufReader<&UnixStream>,
+    station: &Station<'_>,
+) -> Result<(), String> {
+    let (layout, payload) = setup::apply(camera, settings)?;
+    let socket_bytes = (SOCKET_FRAMES * payload).max(SOCKET_BYTES_MIN);
+    let not_started = |why| format!("it does not start its stream ({why})");
+    let stream = camera.stream(BUFFERS, payload, socket_bytes as i32).map_err(not_started)?;
+    camera.execute(Command::Start).map_err(not_started)?;
+    station.send(&Message::Started { loss_remedy: loss_remedy(camera, socket_bytes) }, &[]);
+    thread::scope(|scope| {
+        scope.spawn(|| station.end(forward(&stream, layout, station)));
+        station.end(control(camera, requests, station));
+        drop(camera.execute(Command::Stop));
+    });
+    Ok(())
+}
+
+fn control(
+    camera: &Camera,
+    requests: &mut BufReader<&UnixStream>,
+    station: &Station<'_>,
+) -> Result<(), String> {
+    let silent = |why| format!("it has stopped responding ({why}); check its cable and its power");
+    let mut pinged = wall_clock();
+    while !station.is_done.load(Relaxed) {
+        match requests.read(&mut [0]).map_err(|error| error.kind()) {
+            Ok(1..) => camera.execute(Command::SoftwareTrigger).map_err(silent)?,
+            Err(ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}
+            Ok(0) | Err(_) => break,
+        }
+        // Also if the clock was set back.
+        if !wall_clock().duration_since(pinged).is_ok_and(|since| since < PING_INTERVAL) {
+            camera.ping().map_err(silent)?;
+            if !camera.is_controlled() {
+                return Err(
+                    "it has restarted, or was cut off for seconds; check its cable and its power".to_owned()
+                );
+            }
+            station.send(&Message::Alive, &[]);
+            pinged = wall_clock();
+        }
+    }
+    Ok(())
+}
+
+fn forward(stream: &Stream<'_>, layout: Layout, station: &Station<'_>) -> Result<(), String> {
+    let mut counter = FrameCounter::default();
+    while !station.is_done.load(Relaxed) {
+        stream
+            .next(WAKE_INTERVAL, |buffer| forward_buffer(buffer, layout, &mut counter, station))
+            .transpose()?;
+    }
+    Ok(())
+}
+
+fn forward_buffer(
+    buffer: Buffer<'_>,
+    layout: Layout,
+    counter: &mut FrameCounter,
+    station: &Station<'_>,
+) -> Result<(), String> {
+    let completed = wall_clock();
+    let image = match buffer {
+        Buffer::Image(image) => Some(image),
+        Buffer::Incomplete => None,
+        Buffer::Other(kind) => {
+            return Err(format!(
+                "it sends payloads of type {kind}, not images; turn off compression and multi-part"
+            ));
+        }
+    };
+    let whole = image.filter(|image| {
+        image.size == [layout.width, layout.height] && Format::numbered(image.format) == Some(layout.format)
+    });
+    match whole.and_then(|image| Some((layout.encode(image.data, image.padding)?, image))) {
+        Some((file, image)) => {
+            let header = FrameHeader {
+                bytes: file.head.len() + file.rows.len(),
+                arrived: UNIX_EPOCH + image.arrived,
+                completed,
+                timestamp: image.timestamp,
+                lost: counter.complete(image.id),
+            };
+            station.send(&Message::Frame(header), &[&file.head, &file.rows]);
+        }
+        None => {
+            counter.incomplete();
+            station.send(&Message::Incomplete, &[]);
+        }
+    }
+    Ok(())
+}
+
+fn loss_remedy(camera: &Camera, socket_bytes: usize) -> String {
+    if !camera.is_gige {
+        return "use a USB 3 port of its own and a short cable, and raise usbcore.usbfs_memory_mb".to_owned();
+    }
+    let limit = fs::read_to_string("/proc/sys/net/core/rmem_max")
+        .ok()
+        .and_then(|text| text.trim().parse::<usize>().ok());
+    let packets = camera.get("GevSCPSPacketSize").map(|size| format!(" of {size} bytes")).unwrap_or_default();
+    let network =
+        format!("check that the MTU of the card and the switch takes its packets{packets}, and its cable");
+    if limit.is_some_and(|limit| limit < socket_bytes) {
+        format!(
+            "raise the socket buffer with `sysctl net.core.rmem_max={socket_bytes}` and restart; {network}"
+        )
+    } else {
+        format!("the socket buffer is large enough, so {network}")
+    }
+}

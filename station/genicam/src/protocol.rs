@@ -1,0 +1,81 @@
+//! What a station and its camera's process say to each other, on the socket that is the process's standard input.
+//!
+//! Both are the same binary, so this is no released format. [`Settings`] and each [`Message`] are one line of JSON.
+
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+/// The hidden command of `lineside` that calls [`crate::run`].
+pub const SUBCOMMAND: &str = "run-camera";
+
+/// After the settings, each such byte is a software trigger. The end of the stream releases the camera.
+pub const TRIGGER: u8 = b'T';
+
+/// Largest image file: that of a request.
+pub const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// How to open and set up a camera. What is `None` stays as the camera has it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Settings {
+    /// Its id, serial number, user-defined name or address.
+    pub id: String,
+    /// What starts an exposure.
+    pub trigger: Trigger,
+    /// The camera's name of a pixel format.
+    pub format: Option<String>,
+    /// The left, top, right and bottom edge, in pixels.
+    pub region: Option<[u32; 4]>,
+    /// The exposure time.
+    pub exposure: Option<Duration>,
+    /// In the camera's unit, which is mostly dB.
+    pub gain: Option<f64>,
+    /// Frames per second in free run.
+    pub rate: Option<u32>,
+    /// Further features with their values, in order: a selector comes before what it selects.
+    pub features: Vec<(String, String)>,
+}
+
+/// What starts an exposure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trigger {
+    /// A [`TRIGGER`] from the station.
+    Software,
+    /// The camera's own timer.
+    FreeRun,
+    /// A rising edge at this `TriggerSource`, such as `Line1`.
+    Wired(String),
+}
+
+/// What the camera's process reports.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// The camera is set up, and acquires.
+    Started {
+        /// What to do if frames arrive incomplete.
+        loss_remedy: String,
+    },
+    /// The camera still responds. It comes once a second.
+    Alive,
+    /// A complete frame, whose file follows the line.
+    Frame(FrameHeader),
+    /// A frame that lacks data.
+    Incomplete,
+    /// Why the process ends, and what to do.
+    Failed(String),
+}
+
+/// What is known of a complete frame.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FrameHeader {
+    /// The length of its file, which is a BMP or a PNG.
+    pub bytes: usize,
+    /// When its first packet arrived.
+    pub arrived: SystemTime,
+    /// When the process took it from Aravis.
+    pub completed: SystemTime,
+    /// When it was taken, by the camera's clock.
+    pub timestamp: Duration,
+    /// The frames before it of which nothing arrived.
+    pub lost: u64,
+}
