@@ -64,7 +64,7 @@ enum Command {
     Members(commands::members::MembersArgs),
     /// Measure the round-trip time to members
     Ping(commands::ping::PingArgs),
-    /// List the stations, or trigger one
+    /// List the stations, trigger one, or watch its PLC's signals
     Stations(commands::stations::StationsArgs),
     /// List the cameras that this machine finds
     Cameras(commands::cameras::CamerasArgs),

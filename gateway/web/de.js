@@ -72,6 +72,7 @@ export default {
   overview: "Übersicht",
   station: "Station",
   stations: "Stationen",
+  recipe: "Rezept",
   missedDefectsUnknown: "Ohne Schlechtteile eingelernt: Über unerkannte Fehler ist nichts bekannt.",
   teachingReport: "Bericht zum Einlernen",
   nokThisHour: "NOK, letzte Stunde",

@@ -89,6 +89,7 @@ const en = {
   overview: "Overview",
   station: "Station",
   stations: "Stations",
+  recipe: "Recipe",
   missedDefectsUnknown: "Taught without bad images: nothing is known about missed defects.",
   teachingReport: "Teaching report",
   nokThisHour: "NOK, last hour",

@@ -145,7 +145,7 @@ function card(subject, hasImages) {
   const { name, model, isStation, level, word, parts, activity } = subject;
   return h(
     "article",
-    { key: linkOf(subject), class: `card ${level}`, "aria-label": name },
+    { key: `${linkOf(subject)} ${model}`, class: `card ${level}`, "aria-label": name },
     h(
       "div",
       { class: "head" },

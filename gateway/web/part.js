@@ -56,7 +56,7 @@ export function detail(id, records, filters) {
 
 /** @param {PartRecord} record */
 function about(record) {
-  const { time_ms, station, model, version, member, durations, image } = record;
+  const { time_ms, station, recipe, model, version, member, durations, image } = record;
   return [
     why(record),
     corrected(record),
@@ -74,7 +74,8 @@ function about(record) {
     facts(
       [t.time, dateTime(time_ms)],
       station !== null && [t.station, station],
-      [t.model, h("a", { href: `#models/${encodeURIComponent(model)}` }, model)],
+      typeof recipe === "number" && [t.recipe, String(recipe)],
+      model !== "" && [t.model, h("a", { href: `#models/${encodeURIComponent(model)}` }, model)],
       version !== null && [t.version, version],
       [t.recordedOn, member],
       [t.duration, duration(durations.total_ms * 1000)],

@@ -68,6 +68,7 @@ export default {
   overview: "概览",
   station: "工位",
   stations: "工位",
+  recipe: "配方",
   missedDefectsUnknown: "示教时未使用不良品图像：漏检情况未知。",
   teachingReport: "示教报告",
   nokThisHour: "NOK，最近一小时",

@@ -25,6 +25,8 @@ pub struct NewRecord {
     pub station: Option<String>,
     /// The part number.
     pub part: Option<String>,
+    /// The recipe that the station's trigger named.
+    pub recipe: Option<u16>,
     /// The model, pipeline or route.
     pub model: String,
     /// The version that ran.
@@ -85,6 +87,8 @@ pub struct Record {
     pub station: Option<String>,
     /// The part number.
     pub part: Option<String>,
+    /// The recipe that the station's trigger named.
+    pub recipe: Option<u16>,
     /// The model, pipeline or route.
     pub model: String,
     /// The version that ran.

@@ -4,28 +4,37 @@
 mod tests;
 mod trigger;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use lineside_station_camera::{CameraConfig, CameraMode};
 
-pub use trigger::{ModbusClientConfig, ModbusServerConfig, RegisterTable, TriggerConfig};
+use crate::registers::RegisterMap;
+
+pub use trigger::{
+    ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable, TriggerConfig,
+};
 
 /// Most stations in a member's settings. Each one that runs has a camera thread.
 pub const STATIONS_MAX: usize = 32;
+
+/// Most recipes of a station. Each of their models has its own counters and warnings.
+const RECIPES_MAX: usize = 64;
 
 const NAME_BYTES_MAX: usize = 64;
 const MILLISECOND: Duration = Duration::from_millis(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// One station. `lineside-member-config` reads its keys, and [`Self::validate`] checks the values.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct StationConfig {
     /// Its name in routes, metrics and logs.
     pub name: String,
     /// The one member that runs it.
     pub member: String,
-    /// The model, pipeline or route.
+    /// The model, pipeline or route. Empty if there are recipes.
     pub model: String,
+    /// The model, pipeline or route for each number that a trigger may name.
+    pub recipes: BTreeMap<u16, String>,
     /// Longest time from the trigger to the verdict.
     pub deadline: Duration,
     /// How long after the trigger an image may arrive and still show the scene before it.
@@ -58,6 +67,7 @@ impl Default for StationConfig {
             name: String::new(),
             member: String::new(),
             model: String::new(),
+            recipes: BTreeMap::new(),
             deadline: Duration::from_secs(1),
             camera_delay: Duration::ZERO,
             pass: "OK".to_owned(),
@@ -81,7 +91,7 @@ impl StationConfig {
         );
         check(is_name(&self.name, NAME_BYTES_MAX), "name", problem)?;
         check(!self.member.is_empty(), "member", "must name the one member that runs the station")?;
-        check(!self.model.is_empty(), "model", "must name a model, a pipeline or a route")?;
+        self.validate_models()?;
         check_time("deadline", self.deadline, MILLISECOND, MINUTE)?;
         let problem = "must be shorter than `deadline`, which includes it";
         check(self.camera_delay < self.deadline, "camera_delay", problem)?;
@@ -100,15 +110,56 @@ impl StationConfig {
         let problem = "must be set for an RTSP camera, whose images are old when they arrive; measure their age, \
                        often 100ms to 400ms";
         check(!self.camera.is_rtsp() || !self.camera_delay.is_zero(), "camera_delay", problem)?;
-        let has_timer = matches!(self.trigger, TriggerConfig::Timer { .. });
-        let problem = "cannot be \"per-part\" with a timer, which knows nothing of the camera's trigger";
-        check(!self.is_per_part() || !has_timer, "camera_mode", problem)?;
+        let problem = "must be \"continuous\" with a timer, which knows nothing of the camera's trigger";
+        check(!self.is_per_part() || !self.has_timer(), "camera_mode", problem)?;
+        let problem = "has no effect with camera_mode = \"trigger\", where the image is the trigger";
+        check(!self.camera_triggers() || self.camera_delay.is_zero(), "camera_delay", problem)?;
         self.trigger.validate()
+    }
+
+    fn validate_models(&self) -> Result<(), InvalidStation> {
+        if self.recipes.is_empty() {
+            return check(
+                !self.model.is_empty(),
+                "model",
+                "is missing: name a model, a pipeline or a route, or set `recipes`",
+            );
+        }
+        check(self.model.is_empty(), "model", "cannot stand beside `recipes`, which have no default")?;
+        // A PLC that has lost its memory, or was never told of recipes, sends 0.
+        let problem = format!("must have 1 to {RECIPES_MAX} numbers other than 0");
+        check(self.recipes.len() <= RECIPES_MAX && !self.recipes.contains_key(&0), "recipes", problem)?;
+        let has_caller = matches!(self.trigger, TriggerConfig::Call {}) && !self.camera_triggers();
+        check(self.has_plc() || has_caller, "recipes", "need a PLC or a call to choose one")
+    }
+
+    /// Its model, or those of its recipes, each once.
+    pub fn models(&self) -> Vec<&str> {
+        let mut models = Vec::new();
+        for model in [&self.model].into_iter().chain(self.recipes.values()) {
+            if !model.is_empty() && !models.contains(&model.as_str()) {
+                models.push(model.as_str());
+            }
+        }
+        models
+    }
+
+    /// Its model, or that of its first recipe.
+    pub fn first_model(&self) -> &str {
+        self.recipes.values().next().unwrap_or(&self.model)
+    }
+
+    /// The model for a trigger that names this recipe, or none.
+    pub(crate) fn model_for(&self, recipe: Option<u16>) -> Option<&str> {
+        recipe
+            .map_or(Some(&self.model), |recipe| self.recipes.get(&recipe))
+            .map(String::as_str)
+            .filter(|model| !model.is_empty())
     }
 
     /// Why this station and `other` cannot both exist.
     pub fn conflict(&self, other: &Self) -> Option<InvalidStation> {
-        use TriggerConfig::{ModbusClient, ModbusServer};
+        use TriggerConfig::{ModbusServer, PlcClient};
         let name = &other.name;
         let (key, problem) = match (&self.trigger, &other.trigger) {
             _ if self.name == *name => ("name", "is that of another station; rename one".to_owned()),
@@ -117,7 +168,7 @@ impl StationConfig {
             {
                 ("trigger.listen", format!("is also that of station {name}; choose another port"))
             }
-            (ModbusClient(ours), ModbusClient(theirs)) if ours.shares_registers(theirs) => (
+            (PlcClient(ours), PlcClient(theirs)) if ours.shares_registers(theirs) => (
                 "trigger.base",
                 format!("overlaps the registers of station {name} in the same PLC; move one map"),
             ),
@@ -131,8 +182,25 @@ impl StationConfig {
         !self.camera.command.is_empty()
     }
 
+    /// Whether the camera has a trigger of its own.
     pub(crate) fn is_per_part(&self) -> bool {
-        self.camera.mode == CameraMode::PerPart
+        self.camera.mode != CameraMode::Continuous
+    }
+
+    pub(crate) fn camera_triggers(&self) -> bool {
+        self.camera.mode == CameraMode::Trigger
+    }
+
+    pub(crate) fn has_timer(&self) -> bool {
+        matches!(self.trigger, TriggerConfig::Timer { .. })
+    }
+
+    pub(crate) fn has_plc(&self) -> bool {
+        matches!(self.trigger, TriggerConfig::ModbusServer(_) | TriggerConfig::PlcClient(_))
+    }
+
+    pub(crate) fn register_map(&self) -> RegisterMap {
+        RegisterMap { has_recipes: !self.recipes.is_empty(), part_id: self.trigger.part_id() }
     }
 }
 

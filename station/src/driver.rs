@@ -1,15 +1,20 @@
 //! The loop that feeds the state machine and carries out its outputs.
 
-use std::{future::pending, sync::Arc, time::UNIX_EPOCH};
+use std::{
+    future::pending,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until},
 };
 
-use lineside_station_camera::{Camera, CameraError, Frame};
+use lineside_station_camera::{Camera, CameraError, CameraMode, Frame, PartImage};
 use lineside_station_machine::{
-    ErrorCode, Finding, Finished, Input, Machine, Outcome, Output, State, StationSignals, Timing,
+    ErrorCode, Finding, Finished, Input, Machine, Mode, Outcome, Output, Part, PlcSignals, State,
+    StationSignals, Timing,
 };
 use lineside_wire::{
     PART_BYTES_MAX,
@@ -26,12 +31,12 @@ type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
 
 /// What other tasks ask of the driver.
 pub(crate) enum Request {
-    /// A Modbus task has news of the PLC, and waits until the signals show their effect.
+    /// A PLC task has news of the PLC, and waits until the signals show their effect.
     Plc { input: Input, applied: oneshot::Sender<()> },
     /// The PLC has confirmed the write of the verdict with this [`StationSignals::deadline`].
     Delivered(std::time::Instant),
     /// A caller waits for an inspection.
-    Call { part: Option<String>, caller: Caller },
+    Call { part: Option<String>, recipe: Option<u16>, caller: Caller },
     /// The timer's interval has passed.
     Tick,
     /// The station shuts down.
@@ -48,7 +53,9 @@ enum Step {
 #[derive(Default)]
 struct Current {
     step: Option<BoxFuture<Step>>,
+    /// What a call has said about its part.
     part: Option<String>,
+    recipe: Option<u16>,
     caller: Option<Caller>,
     image: Option<Image>,
     model_version: Option<String>,
@@ -65,7 +72,9 @@ pub(crate) struct Driver {
     observer: Arc<dyn Observer>,
     current: Current,
     cadence: Cadence,
-    /// A verdict that the Modbus client has not written yet, by its deadline. The observer does not know of it.
+    /// The signals as the trace has them.
+    traced: Option<(PlcSignals, StationSignals)>,
+    /// A verdict that the PLC's client has not written yet, by its deadline. The observer does not know of it.
     undelivered: Option<(std::time::Instant, Arc<Inspection>)>,
     signals: watch::Sender<StationSignals>,
     progress: watch::Sender<Progress>,
@@ -81,7 +90,11 @@ impl Driver {
         let timing = Timing {
             camera_delay: config.camera_delay,
             deadline: config.deadline,
-            is_per_part: config.is_per_part(),
+            mode: match config.camera.mode {
+                CameraMode::Continuous => Mode::Continuous,
+                CameraMode::PerPart => Mode::PerPart,
+                CameraMode::Trigger => Mode::Trigger,
+            },
         };
         let machine = Machine::new(timing, Instant::now().into_std());
         let signals = machine.signals();
@@ -96,6 +109,7 @@ impl Driver {
             observer,
             current,
             cadence,
+            traced: None,
             undelivered: None,
             signals,
             progress,
@@ -115,7 +129,7 @@ impl Driver {
             tokio::select! {
                 request = requests.recv() => self.take_request(request.unwrap_or(Request::Stop)),
                 step = finish_step(&mut self.current.step) => self.take_step(step),
-                frame = self.camera.next_part(), if self.config.is_per_part() => self.take_part_image(frame),
+                image = self.camera.next_part(), if self.config.is_per_part() => self.take_part_image(image),
                 () = sleep_until(self.machine.next_wake().into()) => self.apply(Input::Wake),
             }
         }
@@ -127,12 +141,12 @@ impl Driver {
                 self.apply(input);
                 _ = applied.send(());
             }
-            Request::Call { part, caller } => {
+            Request::Call { part, recipe, caller } => {
                 // An inspection that is past its deadline must not make this caller busy.
                 self.apply(Input::Wake);
                 // Before the trigger, which may end the inspection at once.
                 if self.machine.state() == State::Idle {
-                    (self.current.part, self.current.caller) = (part, Some(caller));
+                    self.current = Current { part, recipe, caller: Some(caller), ..Current::default() };
                 } else {
                     _ = caller.send(Err(TriggerError::Busy));
                 }
@@ -165,29 +179,24 @@ impl Driver {
         number: u64,
         frame: Result<Frame, CameraError>,
     ) -> Result<Input, (ErrorCode, String)> {
-        let Frame { bytes, media_type, arrived } = frame.map_err(|error| {
-            let code = match error {
-                CameraError::Starting | CameraError::Down(_) | CameraError::LoginRejected(_) => {
-                    ErrorCode::CameraDown
-                }
-                CameraError::Damaged(_) => ErrorCode::DamagedImage,
-                CameraError::Lagging => ErrorCode::OldImage,
-                CameraError::Stalled => ErrorCode::NoImage,
-                CameraError::Frozen => ErrorCode::FrozenImage,
-            };
-            (code, error.to_string())
-        })?;
+        let Frame { bytes, media_type, arrived } = frame.map_err(|error| camera_failure(&error))?;
         self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
         Ok(Input::Image { number, arrived })
     }
 
-    fn take_part_image(&mut self, Frame { bytes, media_type, arrived }: Frame) {
+    fn take_part_image(&mut self, PartImage { arrived, lost, frame }: PartImage) {
         // An inspection that is past its deadline must not be recorded with this image.
         self.apply(Input::Wake);
-        if self.machine.state() == State::Acquiring {
-            self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+        let waiting = if self.config.camera_triggers() { State::Idle } else { State::Acquiring };
+        if self.machine.state() == waiting {
+            match frame {
+                Ok(Frame { bytes, media_type, .. }) => {
+                    self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+                }
+                Err(error) => self.current.failure = Some(camera_failure(&error)),
+            }
         }
-        self.apply(Input::PartImage { arrived });
+        self.apply(Input::PartImage { arrived, lost });
     }
 
     fn take_prediction(
@@ -212,23 +221,28 @@ impl Driver {
         // The PLC comes first: nothing below may delay its result.
         let signals = self.machine.signals();
         self.signals.send_if_modified(|published| std::mem::replace(published, signals) != signals);
-        let mut finished = Vec::new();
+        let (mut finished, mut failure) = (Vec::new(), None);
         for output in outputs {
             match output {
-                Output::Acquire { number, part, not_before } => {
+                Output::Acquire { number, not_before } => {
                     let camera = self.camera.clone();
-                    self.current.part = part.map(|part| part.to_string()).or(self.current.part.take());
                     self.current.step =
                         Some(Box::pin(
                             async move { Step::Image(number, camera.frame_after(not_before).await) },
                         ));
                 }
-                Output::Infer { number, deadline } => self.infer(number, deadline.into()),
+                Output::Infer { number, part, deadline } => {
+                    failure = self
+                        .infer(number, part, deadline.into())
+                        .err()
+                        .map(|code| Input::Failure { number, code });
+                }
                 Output::Finished(inspection) => finished.push(self.conclude(&inspection)),
             }
         }
-        let has_timer = matches!(self.config.trigger, TriggerConfig::Timer { .. });
-        let may_be_per_part = self.config.has_command() && !self.config.is_per_part() && !has_timer;
+        self.trace(signals);
+        let may_be_per_part =
+            self.config.has_command() && !self.config.is_per_part() && !self.config.has_timer();
         self.progress.send_modify(|progress| {
             if progress.counts.missed != signals.counts.missed {
                 progress.last_missed = Some(now);
@@ -250,11 +264,22 @@ impl Driver {
             if let Some(caller) = caller {
                 _ = caller.send(Ok(Arc::clone(&inspection)));
             }
-            let is_written_later = matches!(self.config.trigger, TriggerConfig::ModbusClient(_));
+            let is_written_later = matches!(self.config.trigger, TriggerConfig::PlcClient(_));
             match signals.deadline.filter(|_| is_written_later && inspection.error.is_none()) {
                 Some(deadline) => self.undelivered = Some((deadline, inspection)),
                 None => self.observer.observe(&inspection),
             }
+        }
+        if let Some(failure) = failure {
+            self.apply(failure);
+        }
+    }
+
+    fn trace(&mut self, station: StationSignals) {
+        let (plc, station) = (self.machine.plc_signals(), StationSignals { heartbeat: 0, ..station });
+        if self.config.has_plc() && self.traced.replace((plc, station)) != Some((plc, station)) {
+            self.progress
+                .send_modify(|progress| progress.trace.record(&plc, &station, time_ms(Duration::ZERO)));
         }
     }
 
@@ -277,23 +302,43 @@ impl Driver {
         self.undelivered = None;
     }
 
-    fn infer(&mut self, number: u64, deadline: Instant) {
+    /// The name and the recipe of the machine's part, or else of the call's.
+    fn describe(&self, part: Option<Part>) -> (Option<String>, Option<u16>) {
+        match part {
+            Some(part) => (Some(part.name()), (!self.config.recipes.is_empty()).then_some(part.recipe)),
+            None => (self.current.part.clone(), self.current.recipe),
+        }
+    }
+
+    /// Starts the prediction. An unknown recipe fails only here, so that its part has taken its image and has a record of it.
+    fn infer(&mut self, number: u64, part: Option<Part>, deadline: Instant) -> Result<(), ErrorCode> {
+        if let Some((code, _)) = self.current.failure {
+            return Err(code);
+        }
+        let (part, recipe) = self.describe(part);
+        let Some(model) = self.config.model_for(recipe) else {
+            let message = |recipe| format!("recipe {recipe} is not among the station's `recipes`");
+            self.current.failure = recipe.map(|recipe| (ErrorCode::UnknownRecipe, message(recipe)));
+            return Err(ErrorCode::UnknownRecipe);
+        };
         let image = self.current.image.clone().expect("the machine infers only after an image");
         let prediction = self.inspector.inspect(InspectRequest {
             station: self.config.name.clone(),
-            part: self.current.part.clone(),
-            model: self.config.model.clone(),
+            part,
+            model: model.to_owned(),
             image: image.bytes,
             media_type: image.media_type,
             deadline,
         });
         self.current.step = Some(Box::pin(async move { Step::Prediction(number, prediction.await) }));
+        Ok(())
     }
 
     fn conclude(&mut self, finished: &Finished) -> (Arc<Inspection>, Option<Caller>) {
+        let (part, recipe) = self.describe(finished.part);
         let current = std::mem::take(&mut self.current);
         let &Finished { number, outcome, score, image_wait, total, .. } = finished;
-        if image_wait.is_none() && self.config.is_per_part() {
+        if image_wait.is_none() && self.config.camera.mode == CameraMode::PerPart {
             self.camera.report_missing_image();
         }
         let error = outcome.error().map(|code| {
@@ -302,16 +347,16 @@ impl Driver {
             Failure::new(code, message)
         });
         let is_late = outcome.error() == Some(ErrorCode::Deadline);
-        let since_epoch = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
         let inspection = Inspection {
             station: self.config.name.clone(),
             number,
-            part: finished.part.map(|part| part.to_string()).or(current.part),
-            time_ms: u64::try_from(since_epoch.saturating_sub(total).as_millis()).unwrap_or(u64::MAX),
+            part,
+            recipe,
+            time_ms: time_ms(total),
             result: outcome,
             error,
             score,
-            model: self.config.model.clone(),
+            model: self.config.model_for(recipe).unwrap_or_default().to_owned(),
             model_version: current.model_version,
             // A late prediction holds a verdict, too.
             prediction: current.prediction.filter(|_| !is_late),
@@ -323,6 +368,23 @@ impl Driver {
         tracing::debug!(number, part = inspection.part, ?outcome, ?total, "inspected");
         (Arc::new(inspection), current.caller)
     }
+}
+
+fn camera_failure(error: &CameraError) -> (ErrorCode, String) {
+    let code = match error {
+        CameraError::Starting | CameraError::Down(_) | CameraError::LoginRejected(_) => ErrorCode::CameraDown,
+        CameraError::Damaged(_) | CameraError::Incomplete(_) => ErrorCode::DamagedImage,
+        CameraError::Lagging => ErrorCode::OldImage,
+        CameraError::Stalled => ErrorCode::NoImage,
+        CameraError::Frozen => ErrorCode::FrozenImage,
+    };
+    (code, error.to_string())
+}
+
+/// The time so long `ago`, in milliseconds since 1970.
+fn time_ms(ago: Duration) -> u64 {
+    let since_epoch = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.saturating_sub(ago).as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Waits for the step, if there is one, and removes it. Cancel safe.
@@ -342,6 +404,9 @@ pub enum TriggerError {
     /// The PLC would take the call's result for its own part's. Nothing was started.
     #[error("only its PLC triggers this station")]
     PlcOnly,
+    /// Each of the camera's images is a part. Nothing was started.
+    #[error("only its camera triggers this station")]
+    CameraOnly,
     /// Nothing was started.
     #[error("a part number has 1 to {PART_BYTES_MAX} bytes, and no control characters")]
     InvalidPart,

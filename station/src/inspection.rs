@@ -20,7 +20,7 @@ pub trait Inspector: Send + Sync + 'static {
 
 /// Learns of every finished inspection, errors included.
 pub trait Observer: Send + Sync + 'static {
-    /// Called once for each trigger, on the station's task, so it must not block. A verdict that a Modbus client has to
+    /// Called once for each trigger, on the station's task, so it must not block. A verdict that a PLC's client has to
     /// write is reported when the PLC has confirmed it, or else as the error that replaced it.
     fn observe(&self, inspection: &Inspection);
 }
@@ -92,6 +92,8 @@ pub struct Inspection {
     pub number: u64,
     /// The part number, if the trigger had one.
     pub part: Option<String>,
+    /// The recipe that the trigger named.
+    pub recipe: Option<u16>,
     /// The time of the trigger, in milliseconds since 1970.
     pub time_ms: u64,
     /// OK, NOK or an error.
@@ -101,7 +103,7 @@ pub struct Inspection {
     pub error: Option<Failure>,
     /// The prediction's best score.
     pub score: Option<f64>,
-    /// The model, pipeline or route.
+    /// The model, pipeline or route. Empty if the recipe is unknown.
     pub model: String,
     /// The version that ran.
     pub model_version: Option<String>,

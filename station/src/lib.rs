@@ -1,7 +1,7 @@
 //! Stations: a trigger takes a fresh image, a model judges it, and the result goes back to what triggered.
 //!
 //! ```text
-//! PLC ⇄ modbus/server, modbus/client ─┐            ┌─► camera
+//! PLC ⇄ plc/client, plc/modbus/server ┐            ┌─► camera
 //! call ─► station ────────────────────┼─► driver ──┼─► Inspector ─► prediction
 //! timer ──────────────────────────────┘  (machine) └─► Observer, status
 //! ```
@@ -13,24 +13,26 @@ mod cadence;
 mod config;
 mod driver;
 mod inspection;
-mod modbus;
+mod plc;
 mod registers;
 mod station;
 mod status;
+mod trace;
 
 pub use lineside_station_camera::{CameraConfig, CameraMode};
 pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 pub use lineside_wire::PART_BYTES_MAX;
 
 pub use config::{
-    InvalidStation, ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig,
-    TriggerConfig,
+    ByteOrder, InvalidStation, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable,
+    STATIONS_MAX, StationConfig, TriggerConfig,
 };
 pub use driver::TriggerError;
 pub use inspection::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
 };
 #[doc(hidden)]
-pub use modbus::fuzz_requests;
+pub use plc::{fuzz_ethernet_ip, fuzz_requests, fuzz_s7};
 pub use station::{Station, StationHandle};
 pub use status::{CameraStatus, PlcStatus, Status};
+pub use trace::{Change, Trace};

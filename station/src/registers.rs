@@ -1,50 +1,134 @@
-//! The register map. `docs/reference/stations.md` has it as a table.
+//! The register map, and the order in which it is written. Pure. `docs/reference/stations.md` has it as a table.
 
-use lineside_station_machine::{ErrorCode, Outcome, PlcSignals, StationSignals};
+use std::ops::Range;
 
-/// The PLC's registers, from offset 0: trigger, acknowledge, part number.
-pub(crate) const PLC_REGISTERS: u16 = 3;
+use lineside_station_machine::{ErrorCode, Outcome, PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};
 
-/// The offset of the station's first register. The gap before it is reserved.
-pub(crate) const STATION_OFFSET: u16 = 10;
+use crate::config::{ByteOrder, PartIdConfig};
 
-const STATION_REGISTERS: u16 = 12;
+/// Offsets. The PLC has the first four and the identifier, the station those from the result's recipe on.
+const RECIPE: u16 = 3;
+const RESULT_RECIPE: u16 = 9;
+const READY: u16 = 10;
+const RESULT: u16 = 12;
+const PART_ID: u16 = 22;
 
-/// The length of the whole map.
-pub(crate) const REGISTERS: u16 = STATION_OFFSET + STATION_REGISTERS;
+/// The length of the longest map.
+pub(crate) const REGISTERS_MAX: usize = PART_ID as usize + PART_ID_CHARS_MAX / 2;
 
-/// The values of the PLC's registers.
-pub(crate) type PlcRegisters = [u16; PLC_REGISTERS as usize];
-
-pub(crate) fn decode([trigger, acknowledge, part]: PlcRegisters) -> PlcSignals {
-    PlcSignals { trigger: Some(trigger != 0), acknowledge: acknowledge != 0, part }
+/// The registers that a station uses. It neither reads nor writes those of a feature that is off: they are the PLC's.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RegisterMap {
+    pub(crate) has_recipes: bool,
+    pub(crate) part_id: Option<PartIdConfig>,
 }
 
-pub(crate) fn encode(signals: &StationSignals) -> [u16; STATION_REGISTERS as usize] {
-    let counts = signals.counts;
-    [
-        signals.ready.into(),
-        signals.busy.into(),
-        signals.result.map_or(0, Outcome::number),
-        signals.part,
-        signals.result.and_then(Outcome::error).map_or(0, ErrorCode::number),
-        // The cast saturates. The limit keeps the score positive in a PLC's signed INT.
-        signals.score.map_or(0, |score| ((score * 1000.0).round() as u16).min(i16::MAX as u16)),
-        signals.heartbeat,
-        // Counters wrap.
-        counts.triggers as u16,
-        counts.ok as u16,
-        counts.nok as u16,
-        counts.errors as u16,
-        counts.missed as u16,
-    ]
+/// One request of a client.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Write {
+    pub(crate) offset: u16,
+    pub(crate) values: Vec<u16>,
+}
+
+impl RegisterMap {
+    /// The length of the whole map.
+    pub(crate) fn length(self) -> u16 {
+        PART_ID + self.part_id.map_or(0, |id| u16::from(id.length).div_ceil(2))
+    }
+
+    /// The registers that the PLC writes.
+    pub(crate) fn plc_ranges(self) -> [Range<u16>; 2] {
+        [0..RECIPE + u16::from(self.has_recipes), PART_ID..self.length()]
+    }
+
+    /// The length of the map up to the PLC's last register.
+    pub(crate) fn plc_length(self) -> u16 {
+        let [signals, id] = self.plc_ranges();
+        if id.is_empty() { signals.end } else { id.end }
+    }
+
+    /// Reads the first [`Self::plc_length`] registers.
+    pub(crate) fn decode(self, registers: &[u16]) -> PlcSignals {
+        let recipe = if self.has_recipes { registers[usize::from(RECIPE)] } else { 0 };
+        let mut part = Part { number: registers[2], recipe, ..Part::default() };
+        if let Some(PartIdConfig { length, byte_order }) = self.part_id {
+            let bytes = registers[PART_ID.into()..].iter().flat_map(|word| match byte_order {
+                ByteOrder::BigEndian => word.to_be_bytes(),
+                ByteOrder::LittleEndian => word.to_le_bytes(),
+            });
+            part.id.iter_mut().zip(bytes).take(length.into()).for_each(|(to, byte)| *to = byte);
+        }
+        PlcSignals { trigger: Some(registers[0] != 0), acknowledge: registers[1] != 0, part }
+    }
+
+    /// All the station's registers.
+    pub(crate) fn encode(self, signals: &StationSignals) -> Write {
+        let counts = signals.counts;
+        let values = [
+            signals.recipe,
+            signals.ready.into(),
+            signals.busy.into(),
+            result(signals),
+            signals.part,
+            signals.result.and_then(Outcome::error).map_or(0, ErrorCode::number),
+            score(signals),
+            signals.heartbeat,
+            // Counters wrap.
+            counts.triggers as u16,
+            counts.ok as u16,
+            counts.nok as u16,
+            counts.errors as u16,
+            counts.missed as u16,
+        ];
+        let offset = if self.has_recipes { RESULT_RECIPE } else { READY };
+        Write { offset, values: values[usize::from(offset - RESULT_RECIPE)..].to_vec() }
+    }
+
+    /// The requests that change the PLC's registers from `before`, if that is known, to `after`.
+    ///
+    /// Where a request `is_atomic`, one does. Elsewhere the PLC may see any mix of a request's old and new words, so the
+    /// result is 0 while the words that belong to it change.
+    pub(crate) fn writes(
+        self,
+        before: Option<&StationSignals>,
+        after: &StationSignals,
+        is_atomic: bool,
+    ) -> Vec<Write> {
+        if before == Some(after) {
+            return Vec::new();
+        }
+        let mut all = self.encode(after);
+        let identity = |signals: &StationSignals| (signals.result, signals.deadline);
+        if is_atomic || before.map(identity) == Some(identity(after)) {
+            return vec![all];
+        }
+        let only_result = |value| Write { offset: RESULT, values: vec![value] };
+        let clear = before.is_none_or(|before| before.result.is_some()).then(|| only_result(0));
+        all.values[usize::from(RESULT - all.offset)] = 0;
+        let set = after.result.map(|_| only_result(result(after)));
+        clear.into_iter().chain([all]).chain(set).collect()
+    }
+}
+
+fn result(signals: &StationSignals) -> u16 {
+    signals.result.map_or(0, Outcome::number)
+}
+
+pub(crate) fn score(signals: &StationSignals) -> u16 {
+    // The cast saturates. The limit keeps the score positive in a PLC's signed INT.
+    signals.score.map_or(0, |score| ((score * 1000.0).round() as u16).min(i16::MAX as u16))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use lineside_station_machine::Counts;
+    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
     use super::*;
+
+    const RECIPES: RegisterMap = RegisterMap { has_recipes: true, part_id: None };
 
     #[test]
     fn registers_follow_the_reference() {
@@ -52,20 +136,80 @@ mod tests {
             busy: true,
             result: Some(Outcome::Error(ErrorCode::Truncated)),
             part: 4711,
+            recipe: 6,
             score: Some(0.9876),
             heartbeat: 77,
             counts: Counts { triggers: 65_536 + 9, ok: 2, nok: 3, errors: 4, missed: 5 },
             ..StationSignals::default()
         };
-        assert_eq!(encode(&signals), [0, 1, 3, 4711, 10, 988, 77, 9, 2, 3, 4, 5]);
+        let values = [6, 0, 1, 3, 4711, 10, 988, 77, 9, 2, 3, 4, 5];
+        assert_eq!(RECIPES.encode(&signals), Write { offset: 9, values: values.to_vec() });
+        assert_eq!(
+            RegisterMap::default().encode(&signals),
+            Write { offset: 10, values: values[1..].to_vec() }
+        );
     }
 
     #[test]
     fn score_saturates() {
-        let register = |score| encode(&StationSignals { score: Some(score), ..Default::default() })[5];
+        let register = |value| score(&StationSignals { score: Some(value), ..Default::default() });
         assert_eq!(
             [register(-3.0), register(f64::NAN), register(40.0), register(1e9)],
             [0, 0, 32_767, 32_767]
         );
+    }
+
+    #[test]
+    fn recipe_and_identifier_are_read_only_where_they_are_set() {
+        let mut registers = [0x4142; REGISTERS_MAX];
+        registers[..4].copy_from_slice(&[1, 0, 7, 2]);
+        let read = |map: RegisterMap| {
+            let part = map.decode(&registers[..map.plc_length().into()]).part;
+            (map.plc_length(), part.recipe, part.name())
+        };
+        let with_id = |length, byte_order| RegisterMap {
+            part_id: Some(PartIdConfig { length, byte_order }),
+            ..RECIPES
+        };
+        assert_eq!(read(RegisterMap::default()), (3, 0, "7".to_owned()));
+        assert_eq!(read(RECIPES), (4, 2, "7".to_owned()));
+        assert_eq!(read(with_id(3, ByteOrder::BigEndian)), (24, 2, "ABA".to_owned()));
+        assert_eq!(read(with_id(32, ByteOrder::LittleEndian)), (38, 2, "BA".repeat(16)));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 500, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        /// The PLC looks after each single word, which a request changes from either end.
+        #[test]
+        fn torn_write_never_shows_a_result_with_another_parts_words(steps in vec((0_usize..4, any::<[bool; 3]>()), 1..12)) {
+            let start = tokio::time::Instant::now().into_std();
+            // From an earlier connection.
+            let (mut memory, mut before, mut part) = ([1; 22], None, 1);
+            let mut whole = vec![[1; 5]];
+            let shown = |memory: &[u16; 22]| [9, 12, 13, 14, 15].map(|at| memory[at]);
+            for (kind, [is_next_part, is_backwards, is_reconnected]) in steps {
+                part += u16::from(is_next_part);
+                let result = [None, Some(Outcome::Ok), Some(Outcome::Nok), Some(Outcome::Error(ErrorCode::Deadline))][kind];
+                let (deadline, score) = (start + Duration::from_secs(part.into()), Some(f64::from(part) / 1000.0));
+                let after = result.map_or_else(StationSignals::default, |_| {
+                    StationSignals { result, part, recipe: part, score, deadline: Some(deadline), ..Default::default() }
+                });
+                let expected = RECIPES.encode(&after).values;
+                whole.push([0, 3, 4, 5, 6].map(|at| expected[at]));
+                for Write { offset, values } in RECIPES.writes(before.as_ref().filter(|_| !is_reconnected), &after, false) {
+                    let mut words: Vec<_> = (usize::from(offset)..).zip(values).collect();
+                    if is_backwards {
+                        words.reverse();
+                    }
+                    for (at, value) in words {
+                        memory[at] = value;
+                        prop_assert!(memory[12] == 0 || whole[whole.len() - 2..].contains(&shown(&memory)));
+                    }
+                }
+                prop_assert_eq!((&memory[..9], &memory[9..]), (&[1; 9][..], &expected[..]));
+                before = Some(after);
+            }
+        }
     }
 }

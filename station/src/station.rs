@@ -19,7 +19,7 @@ use tracing::Instrument;
 use crate::{
     Inspection, Inspector, Observer, PlcStatus, StationConfig, Status, TriggerConfig,
     driver::{Driver, Request, TriggerError},
-    modbus::{self, Link},
+    plc::{self, Link},
     status::Progress,
 };
 
@@ -61,7 +61,7 @@ impl Station {
         let mut link = |address: String| {
             let status = watch::Sender::new(PlcStatus { address, ..PlcStatus::default() });
             plc = Some(status.subscribe());
-            Link { requests: requests.clone(), signals: driver.signals(), status }
+            Link { map: config.register_map(), requests: requests.clone(), signals: driver.signals(), status }
         };
         match config.trigger.clone() {
             TriggerConfig::Call {} => {}
@@ -70,7 +70,7 @@ impl Station {
             }
             TriggerConfig::ModbusServer(server) => {
                 let (link, requests) = (link(server.listen.to_string()), requests.clone());
-                let serve = modbus::serve_plc(server, link).instrument(span.clone());
+                let serve = plc::serve_plc(server, link).instrument(span.clone());
                 tasks.spawn(async move {
                     tokio::select! {
                         () = serve => {}
@@ -78,9 +78,9 @@ impl Station {
                     }
                 });
             }
-            TriggerConfig::ModbusClient(client) => {
+            TriggerConfig::PlcClient(client) => {
                 let link = link(client.address.clone());
-                tasks.spawn(modbus::poll_plc(client, link).instrument(span.clone()));
+                tasks.spawn(plc::poll_plc(client, link).instrument(span.clone()));
             }
         }
         let progress = driver.progress();
@@ -104,7 +104,7 @@ impl Station {
             tracing::warn!(station = self.handle.config.name, "the PLC did not confirm the station's stop");
         }
         self.tasks.shutdown().await;
-        drop(self.camera);
+        self.camera.stop().await;
     }
 }
 
@@ -116,9 +116,16 @@ impl StationHandle {
     /// # Errors
     ///
     /// The station did not take the trigger.
-    pub async fn trigger(&self, part: Option<String>) -> Result<Arc<Inspection>, TriggerError> {
+    pub async fn trigger(
+        &self,
+        part: Option<String>,
+        recipe: Option<u16>,
+    ) -> Result<Arc<Inspection>, TriggerError> {
         if self.plc.is_some() {
             return Err(TriggerError::PlcOnly);
+        }
+        if self.config.camera_triggers() {
+            return Err(TriggerError::CameraOnly);
         }
         let is_valid =
             |part: &String| (1..=PART_BYTES_MAX).contains(&part.len()) && !part.contains(char::is_control);
@@ -126,7 +133,10 @@ impl StationHandle {
             return Err(TriggerError::InvalidPart);
         }
         let (caller, result) = oneshot::channel();
-        self.requests.send(Request::Call { part, caller }).await.map_err(|_| TriggerError::Stopped)?;
+        self.requests
+            .send(Request::Call { part, recipe, caller })
+            .await
+            .map_err(|_| TriggerError::Stopped)?;
         result.await.unwrap_or(Err(TriggerError::Stopped))
     }
 
@@ -143,6 +153,7 @@ impl StationHandle {
             dropped: 0,
             restarts: 0,
             last_frame: None,
+            loss: None,
         };
         let camera = self.camera.upgrade().map_or_else(stopped, |camera| camera.health());
         let plc = self.plc.as_ref().map(|plc| {

@@ -1,19 +1,19 @@
 //! What a station says about itself.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
-use lineside_station_camera::{CameraError, Health};
+use lineside_station_camera::{CameraError, Health, Loss};
 use lineside_station_machine::{Counts, State};
 
-use crate::{Inspection, StationConfig};
+use crate::{Inspection, StationConfig, Trace};
 
 /// How long a missed trigger stays among the problems.
 const MISSED_SHOWN_FOR: Duration = Duration::from_secs(60);
 
-/// How long a part that damaged video has cost stays among the warnings: such losses may be rare.
+/// How long a part that damaged video or lost packets have cost stays among the warnings: such losses may be rare.
 const DAMAGED_SHOWN_FOR: Duration = Duration::from_secs(600);
 
 /// A station at one moment.
@@ -23,8 +23,10 @@ pub struct Status {
     pub name: String,
     /// The member that runs it.
     pub member: String,
-    /// Its model, pipeline or route.
+    /// Its model, pipeline or route, or that of its first recipe.
     pub model: String,
+    /// The model of each recipe.
+    pub recipes: BTreeMap<u16, String>,
     /// The kind of its trigger.
     pub trigger: &'static str,
     /// `idle`, `acquiring`, `inferring` or `stopped`.
@@ -36,15 +38,17 @@ pub struct Status {
     pub last: Option<Inspection>,
     /// The camera.
     pub camera: CameraStatus,
-    /// The PLC, for a Modbus trigger.
+    /// The PLC, if it has one.
     pub plc: Option<PlcStatus>,
+    /// The signals between it and that PLC.
+    pub signals: Option<Trace>,
     /// What is wrong now, a sentence each.
     pub problems: Vec<String>,
     /// What should be changed though it works, a sentence each.
     pub warnings: Vec<String>,
-    /// Whether its model has an image check. `None` while that is not known.
+    /// Whether each of its models has an image check. `None` while that is not known.
     pub image_check: Option<bool>,
-    /// Whether its model was taught without bad images.
+    /// Whether one of its models was taught without bad images.
     pub missed_defects_unknown: bool,
 }
 
@@ -65,7 +69,7 @@ pub struct CameraStatus {
     pub restarts: u64,
 }
 
-/// A station's Modbus connection.
+/// A station's connection to its PLC.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct PlcStatus {
     /// Whether a connection is open.
@@ -91,6 +95,7 @@ pub(crate) struct Progress {
     pub(crate) last_damaged: Option<Instant>,
     /// Whether a camera that is not set to be per-part behaves so.
     pub(crate) looks_per_part: bool,
+    pub(crate) trace: Trace,
 }
 
 impl Status {
@@ -111,15 +116,19 @@ impl Status {
             problems.push(format!("the last inspection ended with error {}: {}", error.code, error.message));
         }
         if progress.last_missed.is_some_and(|missed| now < missed + MISSED_SHOWN_FOR) {
-            problems.push(
-                "a trigger was missed in the last minute: triggers come faster than results".to_owned(),
-            );
+            let problem = if config.camera_triggers() {
+                "a part was missed in the last minute: its frame was lost, or parts come faster than results"
+            } else {
+                "a trigger was missed in the last minute: triggers come faster than results"
+            };
+            problems.push(problem.to_owned());
         }
-        let warnings = progress.warnings(now);
+        let warnings = progress.warnings(camera.loss.as_ref(), now);
         Self {
             name: config.name.clone(),
             member: config.member.clone(),
-            model: config.model.clone(),
+            model: config.first_model().to_owned(),
+            recipes: config.recipes.clone(),
             trigger: config.trigger.kind(),
             state: progress.state.name(),
             counts: progress.counts,
@@ -132,6 +141,7 @@ impl Status {
                 dropped: camera.dropped,
                 restarts: camera.restarts,
             },
+            signals: plc.as_ref().map(|_| progress.trace),
             plc,
             problems,
             warnings,
@@ -143,19 +153,33 @@ impl Status {
 
 impl Progress {
     pub(crate) fn new(state: State, counts: Counts) -> Self {
-        Self { state, counts, last: None, last_missed: None, last_damaged: None, looks_per_part: false }
+        Self {
+            state,
+            counts,
+            last: None,
+            last_missed: None,
+            last_damaged: None,
+            looks_per_part: false,
+            trace: Trace::default(),
+        }
     }
 
-    fn warnings(&self, now: Instant) -> Vec<String> {
-        let damaged = self.last_damaged.is_some_and(|damaged| now < damaged + DAMAGED_SHOWN_FOR).then_some(
-            "damaged video has cost a part in the last ten minutes: shorten the camera's key frame interval, and check \
-             its network",
-        );
+    fn warnings(&self, loss: Option<&Loss>, now: Instant) -> Vec<String> {
+        let is_recent = |then: Instant| now < then + DAMAGED_SHOWN_FOR;
+        let damaged = match loss {
+            Some(Loss { last, remedy }) => is_recent((*last).into())
+                .then(|| format!("its camera's packets were lost in the last ten minutes: {remedy}")),
+            None => self.last_damaged.is_some_and(is_recent).then(|| {
+                "damaged video has cost a part in the last ten minutes: shorten the camera's key frame interval, and \
+                 check its network"
+                    .to_owned()
+            }),
+        };
         let per_part = self.looks_per_part.then_some(
             "its camera sends one image for each trigger, so a part can get its neighbour's verdict: set camera_mode = \
              \"per-part\"",
         );
-        damaged.into_iter().chain(per_part).map(str::to_owned).collect()
+        damaged.into_iter().chain(per_part.map(str::to_owned)).collect()
     }
 }
 

@@ -1,5 +1,7 @@
 //! `lineside stations`: lists the stations of the cluster, or triggers one.
 
+mod watch;
+
 use std::{fmt::Write as _, time::Duration};
 
 use clap::{Args, Subcommand};
@@ -40,6 +42,17 @@ enum StationsCommand {
         /// The part's number or name, which is returned with the result
         #[arg(long)]
         part: Option<String>,
+        /// The recipe's number, for a station that has recipes
+        #[arg(long)]
+        recipe: Option<u16>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show the signals between a station and its PLC as they change
+    #[command(after_help = "Runs until Ctrl-C. As JSON, each change is one line.")]
+    Watch {
+        /// The station's name
+        name: String,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -58,20 +71,23 @@ struct CommonArgs {
 
 impl StationsArgs {
     pub(crate) fn run(self) -> Outcome {
-        let (trigger, CommonArgs { json, connect, format }) = match self.command {
-            Some(StationsCommand::Trigger { name, part, common }) => {
-                (Some(TriggerParams { station: name, part: part.map(Part::Text) }), common)
+        match self.command {
+            Some(StationsCommand::Trigger { name, part, recipe, common }) => {
+                let params = TriggerParams { station: name, part: part.map(Part::Text), recipe };
+                common.run(async |client, gateway, format| inspect(client, gateway, &params, format).await)
             }
-            None => (None, self.common),
-        };
-        let format = if json { Format::Json } else { format.output };
-        connect.run(async move |client| {
-            let gateway = gateway(client).await?;
-            match trigger {
-                Some(params) => inspect(client, &gateway, &params, format).await,
-                None => list(client, &gateway, format).await,
+            Some(StationsCommand::Watch { name, common }) => {
+                common.run(async |client, gateway, format| watch::run(client, gateway, &name, format).await)
             }
-        })
+            None => self.common.run(list),
+        }
+    }
+}
+
+impl CommonArgs {
+    fn run(self, command: impl AsyncFnOnce(&Client, &MemberRow, Format) -> Outcome) -> Outcome {
+        let format = if self.json { Format::Json } else { self.format.output };
+        self.connect.run(async move |client| command(client, &gateway(client).await?, format).await)
     }
 }
 
@@ -86,11 +102,15 @@ async fn gateway(client: &Client) -> Result<MemberRow, Failure> {
     })
 }
 
-async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
-    let list: StationList = client
+async fn stations(client: &Client, gateway: &MemberRow) -> Result<StationList, Failure> {
+    client
         .ask_member(gateway.node, roles::STATIONS_LIST, &Empty {})
         .await
-        .map_err(|error| not_answered(&error))?;
+        .map_err(|error| not_answered(&error))
+}
+
+async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
+    let list = stations(client, gateway).await?;
     let problems = problems(&list);
     format.write(listing(&list, &problems), &list)?;
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
@@ -126,8 +146,11 @@ fn listing(list: &StationList, problems: &[String]) -> String {
     let mut table = Table::new(head).right([5, 6, 7, 8]);
     for station in list.stations.iter().cloned().map(Value::Object) {
         let state = station["state"].as_str().unwrap_or("not running").to_owned();
-        let [name, member, model, trigger] =
-            ["name", "member", "model", "trigger"].map(|key| cell(&station[key]));
+        let [name, member, trigger] = ["name", "member", "trigger"].map(|key| cell(&station[key]));
+        let model = match station["recipes"].as_object().map_or(0, |recipes| recipes.len()) {
+            0 | 1 => cell(&station["model"]),
+            count => format!("{count} recipes"),
+        };
         let [ok, nok, errors, missed] =
             ["ok", "nok", "errors", "missed"].map(|key| cell(&station["counts"][key]));
         table.row([
@@ -179,6 +202,9 @@ fn summary(result: &Value) -> String {
     // Writing to a String cannot fail.
     if !result["part"].is_null() {
         let _ = write!(line, "  part {}", cell(&result["part"]));
+    }
+    if let Some(recipe) = result["recipe"].as_u64() {
+        let _ = write!(line, "  recipe {recipe}");
     }
     if let Some(score) = result["score"].as_f64() {
         let _ = write!(line, "  score {score:.3}");

@@ -33,9 +33,15 @@ kinds! {
     /// A fixed interval.
     TIMER = "timer", ["interval"], [];
     /// A PLC that connects to the station.
-    MODBUS_SERVER = "modbus-server", ["listen", "allow"], ["base", "timeout"];
-    /// A PLC that the station polls.
-    MODBUS_CLIENT = "modbus-client", ["address"], ["unit", "base", "read_from", "poll", "timeout"];
+    MODBUS_SERVER = "modbus-server", ["listen", "allow"], ["base", "part_id_length", "part_id_byte_order", "timeout"];
+    /// A PLC whose registers the station polls.
+    MODBUS_CLIENT = "modbus-client", ["address"],
+        ["unit", "base", "read_from", "part_id_length", "part_id_byte_order", "poll", "timeout"];
+    /// A Logix controller whose array the station polls.
+    ETHERNET_IP = "ethernet-ip", ["address", "tag"],
+        ["slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout"];
+    /// A Siemens PLC whose data block the station polls.
+    S7 = "s7", ["address", "db"], ["rack", "slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout"];
 }
 
 impl TriggerKind {

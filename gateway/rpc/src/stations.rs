@@ -24,10 +24,11 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 12] = [
+const PUBLIC_FIELDS: [&str; 13] = [
     "name",
     "member",
     "model",
+    "recipes",
     "running",
     "trigger",
     "state",
@@ -47,8 +48,8 @@ pub trait StationBackend: Send + Sync {
     /// Lists them, as far as the gateways respond until the deadline.
     fn list(&self, deadline: Instant) -> BoxFuture<'_, StationList>;
 
-    /// Triggers one, at most once, and returns its result. The station's own deadline bounds the wait. A station whose
-    /// model is not `in_scope` is reported as unknown.
+    /// Triggers one, at most once, and returns its result. The station's own deadline bounds the wait. A station with
+    /// a model that is not `in_scope` is reported as unknown.
     fn trigger<'a>(
         &'a self,
         params: TriggerParams,
@@ -75,6 +76,8 @@ pub struct TriggerParams {
     pub station: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recipe: Option<u16>,
 }
 
 /// What the caller calls the part.
@@ -100,12 +103,20 @@ pub fn unknown_station(name: &str) -> Fault {
     Fault::new(FaultCode::MethodNotFound, text)
 }
 
+/// The models of a listed station: its own, and those of its recipes.
+pub fn station_models(row: &Map<String, Value>) -> impl Iterator<Item = &str> {
+    let recipes = row.get("recipes").and_then(Value::as_object).into_iter().flat_map(Map::values);
+    [row.get("model")]
+        .into_iter()
+        .chain(recipes.map(Some))
+        .map(|model| model.and_then(Value::as_str).unwrap_or_default())
+}
+
 /// Lists the stations that the caller may see.
 pub(crate) async fn list(shard: &Shard, caller: &Caller, deadline: Instant) -> StationList {
     let Some(stations) = shard.services.stations() else { return StationList::default() };
     let mut list = stations.list(deadline).await;
-    list.stations
-        .retain(|row| row.get("model").and_then(Value::as_str).is_some_and(|model| caller.sees_model(model)));
+    list.stations.retain(|row| station_models(row).all(|model| caller.sees_model(model)));
     if !sees_addresses(&shard.shared, caller) {
         list.stations.iter_mut().for_each(redact_station);
     }
@@ -158,19 +169,21 @@ pub fn answer_trigger<'a>(
         #[serde(deny_unknown_fields)]
         struct Body {
             part: Option<Part>,
+            recipe: Option<u16>,
         }
 
         let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
         let (json, _room) = ctx.json().await?;
         let body =
             if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
-        let Body { part } = body.map_err(|error| {
+        let Body { part, recipe } = body.map_err(|error| {
             Rejection::bad_request(format!(
-                "the body must be empty, or JSON such as {{\"part\":\"4711\"}}: {error}"
+                "the body must be empty, or JSON such as {{\"part\":\"4711\",\"recipe\":2}}: {error}"
             ))
         })?;
         let _permit = ctx.enter()?;
-        let result = trigger(shard, ctx.caller, TriggerParams { station, part }).await.map_err(rejection)?;
+        let result =
+            trigger(shard, ctx.caller, TriggerParams { station, part, recipe }).await.map_err(rejection)?;
         Ok(HttpResponse::json(StatusCode::OK, &result))
     })
 }

@@ -45,7 +45,7 @@ impl StationBackend for Press {
 
     fn trigger<'a>(
         &'a self,
-        TriggerParams { station, part }: TriggerParams,
+        TriggerParams { station, part, .. }: TriggerParams,
         in_scope: &'a (dyn Fn(&str) -> bool + Sync),
     ) -> BoxFuture<'a, Result<Value, Fault>> {
         let part = part.map(String::from);

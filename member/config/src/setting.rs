@@ -15,7 +15,7 @@ use lineside_gateway::{
 };
 use lineside_jobs::ReplicationSecret;
 use lineside_records_quality::AcceptedNok;
-use lineside_station::{CameraMode, RegisterTable};
+use lineside_station::{ByteOrder, CameraMode, RegisterTable};
 use lineside_wire::ModelName;
 use toml::{Spanned, de::DeValue};
 
@@ -43,6 +43,8 @@ pub(crate) enum Raw {
     Bool(bool),
     /// `["…", "…"]` in a file.
     List(Vec<String>),
+    /// `{ a = "…", b = "…" }` in a file.
+    Table(Vec<(String, String)>),
     /// Something that no setting is made of, described.
     Other(&'static str),
 }
@@ -56,6 +58,7 @@ impl Raw {
             | Self::Numbers(_)
             | Self::Bool(_)
             | Self::List(_)
+            | Self::Table(_)
             | Self::Other(_) => None,
         }
     }
@@ -71,6 +74,7 @@ impl Raw {
             Self::List(entries) => {
                 format!("{:?}", entries.iter().map(|text| without_login(text)).collect::<Vec<_>>())
             }
+            Self::Table(_) => "a table".to_owned(),
             Self::Other(kind) => (*kind).to_owned(),
         }
     }
@@ -97,7 +101,12 @@ impl Setting for bool {
         match raw {
             Raw::Bool(flag) => Some(*flag),
             Raw::Text(text) => text.trim().parse().ok(),
-            Raw::Integer(_) | Raw::List(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => None,
+            Raw::Integer(_)
+            | Raw::List(_)
+            | Raw::Float(_)
+            | Raw::Numbers(_)
+            | Raw::Table(_)
+            | Raw::Other(_) => None,
         }
     }
 
@@ -111,7 +120,9 @@ impl Setting for u64 {
         match raw {
             Raw::Integer(number) => Self::try_from(*number).ok(),
             Raw::Text(text) => text.trim().parse().ok(),
-            Raw::Bool(_) | Raw::List(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => None,
+            Raw::Bool(_) | Raw::List(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Table(_) | Raw::Other(_) => {
+                None
+            }
         }
     }
 
@@ -136,7 +147,7 @@ impl Setting for f64 {
             Raw::Float(number) => *number,
             Raw::Integer(number) => *number as Self,
             Raw::Text(text) => text.trim().parse().ok()?,
-            Raw::Numbers(_) | Raw::Bool(_) | Raw::List(_) | Raw::Other(_) => return None,
+            Raw::Numbers(_) | Raw::Bool(_) | Raw::List(_) | Raw::Table(_) | Raw::Other(_) => return None,
         };
         number.is_finite().then_some(number)
     }
@@ -362,7 +373,9 @@ pub(super) fn read_list<T>(raw: &Raw, read: impl Fn(&Raw) -> Option<T>) -> Optio
         Raw::Text(text) => {
             text.split(',').filter(|part| !part.trim().is_empty()).map(str::to_owned).collect()
         }
-        Raw::Integer(_) | Raw::Bool(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => return None,
+        Raw::Integer(_) | Raw::Bool(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Table(_) | Raw::Other(_) => {
+            return None;
+        }
     };
     entries.into_iter().map(|entry| read(&Raw::Text(entry))).collect()
 }
@@ -435,7 +448,8 @@ words! {
     SaslMechanism { "auto" = Auto, "scram-sha-512" = ScramSha512, "scram-sha-256" = ScramSha256, "plain" = Plain }
     Protocol { "lineside" = Lineside, "oip" = Oip, "openai" = OpenAi }
     UnsureMode { "wait" = Wait, "job" = Job }
-    CameraMode { "continuous" = Continuous, "per-part" = PerPart }
+    CameraMode { "continuous" = Continuous, "per-part" = PerPart, "trigger" = Trigger }
+    ByteOrder { "big-endian" = BigEndian, "little-endian" = LittleEndian }
     RegisterTable { "holding" = Holding, "input" = Input }
 }
 
@@ -447,7 +461,12 @@ pub(crate) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
             .map_or(Raw::Other("an integer beyond 64 bits"), Raw::Integer),
         DeValue::Float(number) => number.as_str().parse().map_or(Raw::Other("a number"), Raw::Float),
         DeValue::Datetime(_) => Raw::Other("a date"),
-        DeValue::Table(_) => Raw::Other("a table"),
+        DeValue::Table(entries) => {
+            let texts = entries
+                .iter()
+                .map(|(key, value)| Some((key.get_ref().to_string(), value.get_ref().as_str()?.to_owned())));
+            texts.collect::<Option<_>>().map_or(Raw::Other("a table"), Raw::Table)
+        }
         DeValue::Array(entries) => {
             let texts = entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned));
             let numbers = entries.iter().map(|entry| match entry.get_ref() {

@@ -1,17 +1,15 @@
-//! The settings of `[[stations]]` and their `[stations.trigger]`.
+//! The settings of `[[stations]]`.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+mod trigger;
 
-use lineside_station::{
-    ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig, TriggerConfig,
-};
+use std::collections::BTreeMap;
+
+use lineside_station::{STATIONS_MAX, StationConfig};
 use lineside_station_camera::redact;
-use lineside_wire::{ModelName, TriggerKind};
+use lineside_wire::ModelName;
 use toml::de::DeValue;
 
+pub(super) use self::trigger::TriggerTable;
 use super::{
     error::{InvalidConfig, Mistake},
     keys::is_name,
@@ -28,15 +26,17 @@ impl Table for StationConfig {
     const ABOUT: &'static str = "One section for each station. By default there is none.";
     const COUNT_MAX: usize = STATIONS_MAX;
     const ALLOWED: &'static str = "a table for each, at most 32, that begins with [[stations]]";
-    const REQUIRED: &'static [&'static str] = &["name", "member", "model"];
+    const REQUIRED: &'static [&'static str] = &["name", "member"];
     const NESTED: Option<&'static str> = Some(TRIGGER);
     const KEYS: &'static [TableKey<Self>] = table_keys! {
         name: "a name of 1 to 48 letters, digits, '-', '_' or '.'", if |name| is_name(name);
         "Name in URLs, lists, logs and metrics. Use it only once in the cluster."
         member: "the name or full id of a member", if |name| is_name(name);
         "The one member that runs the station. It needs a gateway. The model can run on any node."
-        model: "the name of a model", if |model| model.parse::<ModelName>().is_ok();
-        "The model or pipeline that gives the verdict."
+        model: "the name of a model", if |model| model.is_empty() || model.parse::<ModelName>().is_ok();
+        "The model or pipeline that gives the verdict. Required without `recipes`."
+        recipes: "a table from up to 64 numbers, 1 to 65535, to models, for example { 1 = \"caps\", 2 = \"lids\" }" as Recipes;
+        "Instead of `model`: the model or pipeline for each number that the PLC or a call names."
         deadline: "a time from 1ms to 60s, longer than camera_delay";
         "Time from trigger to result. After it, the result is an error."
         pass: "a word";
@@ -45,20 +45,33 @@ impl Table for StationConfig {
         "The model's verdict for a bad part. Any third word is an error."
         record: "true or false";
         "Keep a record of each part, under the limits of `[records]`."
-        camera(camera.url): "an `http(s)://` or `rtsp(s)://` URL, a device such as \"/dev/video0\", or \"none\""
+        camera(camera.url): "an `http(s)://`, `rtsp(s)://` or `genicam://` URL, a device such as \"/dev/video0\", or \"none\""
             as CameraUrl;
-        "An HTTP snapshot or MJPEG stream, an RTSP stream, or a video device. The last two need ffmpeg."
+        "An HTTP snapshot or MJPEG stream; with ffmpeg, an RTSP stream or a video device; with Aravis, a
+        GigE Vision or USB3 Vision camera."
         camera_command(camera.command): "a list of a program and its arguments" as Command;
         "Instead of `camera`: a program that writes JPEG, PNG or BMP images to its standard output. It runs
         without a shell, and cannot be pushed."
-        camera_mode(camera.mode): "\"continuous\" or \"per-part\"";
-        "\"per-part\" is for a command that writes one image for each part, on the camera's own trigger."
+        camera_mode(camera.mode): "\"continuous\", \"per-part\" or \"trigger\"";
+        "For a command or a GenICam camera with a trigger wire. With \"per-part\", the PLC or a call triggers
+        too. With \"trigger\", each image starts an inspection."
+        camera_trigger(camera.trigger): "\"software\", \"free-run\", an input such as \"Line1\", or \"auto\"";
+        "What starts a GenICam camera's exposure. \"auto\" is \"software\"."
+        camera_exposure(camera.exposure): "a time, for example \"500us\", or \"auto\"";
+        "A GenICam camera's exposure time. Here and below, \"auto\" keeps what the camera has."
+        camera_gain(camera.gain): "a number, or \"auto\"";
+        "A GenICam camera's gain, in its own unit, which is mostly dB."
+        camera_region(camera.region): "[left, top, right, bottom] in pixels, or \"auto\"";
+        "The part of its sensor that a GenICam camera sends."
+        camera_features(camera.features): "a list of up to 64 features with values, for example [\"Gamma=0.8\"]";
+        "A GenICam camera's further features, which are set in this order."
         camera_size(camera.size): "a width and a height such as \"1920x1080\", or \"auto\"";
         "A video device's resolution. \"auto\" keeps the one that it has."
-        camera_format(camera.format): "ffmpeg's name of a format, such as \"mjpeg\" or \"yuyv422\", or \"auto\"";
-        "A video device's format. Many give their full size and rate only as \"mjpeg\"."
+        camera_format(camera.format): "the name of a format, such as \"mjpeg\" or \"Mono8\", or \"auto\"";
+        "A GenICam camera's pixel format, or a video device's format by ffmpeg's name. Many devices give
+        their full size and rate only as \"mjpeg\"."
         camera_rate(camera.rate): "a whole number from 1 to 1000, or \"auto\"";
-        "A video device's frames per second."
+        "Frames per second of a video device, or of a GenICam camera in free run."
         camera_user(camera.user): "a name, or \"none\"" as OrNone;
         "The user for Basic or Digest authentication."
         camera_password_file(camera.password_file): "the path of a file, or \"none\"" as OrNone;
@@ -112,139 +125,6 @@ impl Table for StationConfig {
     }
 }
 
-/// The keys of all kinds of triggers.
-#[derive(Clone, PartialEq)]
-pub(super) struct TriggerTable {
-    kind: String,
-    interval: Option<Duration>,
-    listen: Option<SocketAddr>,
-    allow: Vec<IpAddr>,
-    address: Option<String>,
-    unit: u8,
-    base: u16,
-    read_from: RegisterTable,
-    poll: Duration,
-    timeout: Duration,
-}
-
-impl Table for TriggerTable {
-    const SECTION: &'static str = "stations.trigger";
-    const ABOUT: &'static str = "Below its station, what triggers it.";
-    const COUNT_MAX: usize = 1;
-    const ALLOWED: &'static str = "one table that begins with [stations.trigger]";
-    const REQUIRED: &'static [&'static str] = &[];
-    const KEYS: &'static [TableKey<Self>] = table_keys! {
-        kind: (TriggerKind::NAMES), if |kind| TriggerKind::named(kind).is_some();
-        "What starts an inspection. A station with a timer also takes calls, and one with Modbus does not."
-        interval: "a time from 10ms to 24h" as Required;
-        "Timer, required: time between two triggers."
-        listen: "an IP address with a port, for example \"10.0.0.5:502\"" as Required;
-        "Modbus server, required: where the PLC connects to."
-        allow: "a list of 1 to 64 IP addresses";
-        "Modbus server, required: the addresses that may connect."
-        address: "a host with a port, for example \"10.0.0.9:502\"" as Required;
-        "Modbus client, required: the PLC."
-        unit: "a whole number from 0 to 255";
-        "Modbus client: the PLC's unit id."
-        base: "a register address, counted from 0";
-        "Modbus: the first holding register of the station."
-        read_from: "\"holding\" or \"input\"";
-        "Modbus client: the registers in which the PLC sets its signals. CODESYS and WAGO use input registers."
-        poll: "a time from 1ms to 1s";
-        "Modbus client: time between two reads of the trigger."
-        timeout: "a time from 10ms to 60s";
-        "Modbus: longest time for one request. For a server, a new connection after so long a silence is a
-        reconnection."
-    };
-
-    fn blank() -> Self {
-        Self {
-            kind: StationConfig::default().trigger.kind().to_owned(),
-            interval: None,
-            listen: None,
-            allow: Vec::new(),
-            address: None,
-            unit: 1,
-            base: 0,
-            read_from: RegisterTable::Holding,
-            poll: Duration::from_millis(10),
-            timeout: Duration::from_secs(1),
-        }
-    }
-
-    fn id(&self) -> String {
-        self.kind.clone()
-    }
-
-    fn problem(&self, _others: &[Self]) -> Option<Problem> {
-        None
-    }
-}
-
-impl TriggerTable {
-    /// The keys that apply to a trigger, with their values.
-    pub(super) fn values(trigger: &TriggerConfig) -> impl Iterator<Item = (&'static str, toml::Value)> {
-        let table = Self::from(trigger.clone());
-        let keys: Vec<_> = Self::KEYS.iter().filter(|key| table.takes(key.name)).collect();
-        keys.into_iter().map(move |key| (key.name, (key.get)(&table)))
-    }
-
-    fn takes(&self, key: &str) -> bool {
-        let is_listed = |kind: &TriggerKind| kind.required.contains(&key) || kind.optional.contains(&key);
-        key == "kind" || TriggerKind::named(&self.kind).is_some_and(is_listed)
-    }
-
-    /// Checks the keys that are `given` against the kind.
-    fn mismatch(&self, given: &[&str]) -> Option<Problem> {
-        let TriggerKind { name: kind, required, .. } = TriggerKind::named(&self.kind)?;
-        if let Some(key) = given.iter().find(|key| !self.takes(key)) {
-            return Some((
-                format!("{key} has no effect with kind = \"{kind}\""),
-                "remove it, or set another kind",
-            ));
-        }
-        let key = required.iter().find(|key| !given.contains(key))?;
-        Some((format!("{key} is missing, which kind = \"{kind}\" needs"), "add it to this table"))
-    }
-}
-
-/// For a table without a [`TriggerTable::mismatch`], in which only one kind's required keys are set.
-impl From<TriggerTable> for TriggerConfig {
-    fn from(table: TriggerTable) -> Self {
-        let TriggerTable { interval, listen, allow, address, unit, base, read_from, poll, timeout, .. } =
-            table;
-        match (interval, listen, address) {
-            (Some(interval), ..) => Self::Timer { interval },
-            (_, Some(listen), _) => Self::ModbusServer(ModbusServerConfig { listen, allow, base, timeout }),
-            (.., Some(address)) => {
-                Self::ModbusClient(ModbusClientConfig { address, unit, base, read_from, poll, timeout })
-            }
-            (None, None, None) => Self::Call {},
-        }
-    }
-}
-
-impl From<TriggerConfig> for TriggerTable {
-    fn from(trigger: TriggerConfig) -> Self {
-        let blank = Self { kind: trigger.kind().to_owned(), ..Self::blank() };
-        match trigger {
-            TriggerConfig::Call {} => blank,
-            TriggerConfig::Timer { interval } => Self { interval: Some(interval), ..blank },
-            TriggerConfig::ModbusServer(ModbusServerConfig { listen, allow, base, timeout }) => {
-                Self { listen: Some(listen), allow, base, timeout, ..blank }
-            }
-            TriggerConfig::ModbusClient(ModbusClientConfig {
-                address,
-                unit,
-                base,
-                read_from,
-                poll,
-                timeout,
-            }) => Self { address: Some(address), unit, base, read_from, poll, timeout, ..blank },
-        }
-    }
-}
-
 /// Otherwise whoever may push settings could run any program on every machine.
 pub(super) fn pushed_command(station: &StationConfig, place: &Origin) -> Option<Mistake> {
     station.has_command().then(|| Mistake::Conflict {
@@ -295,37 +175,36 @@ impl Command {
     }
 }
 
-/// Reads a value that has no default.
-struct Required;
+/// Reads a table from numbers to models.
+struct Recipes;
 
-impl Required {
-    #[expect(clippy::option_option, reason = "the outer one is that of every setting")]
-    fn read<T: Setting>(raw: &Raw) -> Option<Option<T>> {
-        T::read(raw).map(Some)
+impl Recipes {
+    fn read(raw: &Raw) -> Option<BTreeMap<u16, String>> {
+        let Raw::Table(entries) = raw else { return None };
+        let recipe = |(number, model): &(String, String)| {
+            Some((number.parse().ok()?, model.parse::<ModelName>().ok()?.to_string()))
+        };
+        let recipes: BTreeMap<_, _> = entries.iter().map(recipe).collect::<Option<_>>()?;
+        // `1` and `01` are two keys to TOML.
+        (recipes.len() == entries.len()).then_some(recipes)
     }
 
-    #[expect(clippy::ref_option, reason = "rows pass a reference to their field")]
-    fn write<T: Setting>(value: &Option<T>) -> toml::Value {
-        value.as_ref().map_or_else(|| "".into(), T::write)
-    }
-}
-
-impl Setting for u16 {
-    fn read(raw: &Raw) -> Option<Self> {
-        u64::read(raw)?.try_into().ok()
-    }
-
-    fn write(&self) -> toml::Value {
-        i64::from(*self).into()
+    fn write(recipes: &BTreeMap<u16, String>) -> toml::Value {
+        toml::Value::Table(
+            recipes.iter().map(|(number, model)| (number.to_string(), model.as_str().into())).collect(),
+        )
     }
 }
 
-impl Setting for IpAddr {
+impl Setting for [u32; 4] {
     fn read(raw: &Raw) -> Option<Self> {
-        String::read(raw)?.parse().ok()
+        let Raw::Numbers(numbers) = raw else { return None };
+        let numbers = <[f64; 4]>::try_from(numbers.as_slice()).ok()?;
+        let whole = numbers.map(|number| number as u32);
+        (whole.map(f64::from) == numbers).then_some(whole)
     }
 
     fn write(&self) -> toml::Value {
-        self.to_string().into()
+        self.to_vec().write()
     }
 }

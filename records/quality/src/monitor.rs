@@ -32,7 +32,8 @@ pub struct Quality(Arc<State>);
 #[derive(Debug)]
 pub struct StationQuality {
     quality: Quality,
-    entry: Arc<Entry>,
+    /// One for each of its models, since each product has its own share of bad parts.
+    entries: Vec<Arc<Entry>>,
 }
 
 #[derive(Debug, Default)]
@@ -40,8 +41,8 @@ struct State {
     /// When minute 0 began.
     start: OnceLock<Instant>,
     models: RwLock<BTreeMap<String, Arc<Entry>>>,
-    /// Bounded by the settings' limit of stations.
-    stations: Mutex<BTreeMap<String, Weak<Entry>>>,
+    /// Bounded by the settings' limits of stations and recipes.
+    stations: Mutex<BTreeMap<String, Vec<Weak<Entry>>>>,
     /// Stations of the last run that have not started yet.
     restored: Mutex<Vec<Arc<Entry>>>,
 }
@@ -79,15 +80,19 @@ impl Quality {
 
     /// Starts to follow a station, in place of an earlier one with its name.
     #[must_use]
-    pub fn station(&self, name: &str, model: &str) -> StationQuality {
+    pub fn station(&self, name: &str, models: &[&str]) -> StationQuality {
         let mut restored = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
-        let at =
-            restored.iter().position(|entry| entry.station.as_deref() == Some(name) && entry.model == model);
-        let entry = at.map_or_else(|| Entry::new(model, Some(name)), |at| restored.swap_remove(at));
+        let entry = |model: &&str| {
+            let at = restored
+                .iter()
+                .position(|entry| entry.station.as_deref() == Some(name) && entry.model == *model);
+            at.map_or_else(|| Entry::new(model, Some(name)), |at| restored.swap_remove(at))
+        };
+        let entries: Vec<_> = models.iter().map(entry).collect();
         let mut stations = self.0.stations.lock().unwrap_or_else(PoisonError::into_inner);
-        stations.retain(|_, entry| entry.strong_count() > 0);
-        stations.insert(name.to_owned(), Arc::downgrade(&entry));
-        StationQuality { quality: self.clone(), entry }
+        stations.retain(|_, entries| entries.iter().any(|entry| entry.strong_count() > 0));
+        stations.insert(name.to_owned(), entries.iter().map(Arc::downgrade).collect());
+        StationQuality { quality: self.clone(), entries }
     }
 
     /// Puts the settings in force, and returns the warnings. The metrics and [`Self::recent`] show those of the last call.
@@ -169,17 +174,19 @@ impl Quality {
         let mut entries: Vec<_> =
             self.0.models.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         let stations = self.0.stations.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.extend(stations.values().filter_map(Weak::upgrade));
+        entries.extend(stations.values().flatten().filter_map(Weak::upgrade));
         entries
     }
 }
 
 impl StationQuality {
-    /// Counts an inspection, whatever its result.
-    pub fn observe(&self, part: Part, now: Instant) {
-        let mut source = self.entry.lock();
-        source.silence.add(now);
-        source.add(part, self.quality.minute(now), now);
+    /// Counts an inspection, whatever its result. One that found no model counts for the first.
+    pub fn observe(&self, model: &str, part: Part, now: Instant) {
+        let Some(first) = self.entries.first() else { return };
+        // A station that goes on with another product is not silent.
+        first.lock().silence.add(now);
+        let entry = self.entries.iter().find(|entry| entry.model == model).unwrap_or(first);
+        entry.lock().add(part, self.quality.minute(now), now);
     }
 }
 

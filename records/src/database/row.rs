@@ -30,6 +30,8 @@ pub(crate) struct Body {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) part: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    recipe: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     score: Option<f64>,
@@ -60,6 +62,7 @@ impl Row {
             durations: record.durations,
             station: record.station,
             part: record.part,
+            recipe: record.recipe,
             version: record.version,
             score: summary.decisive_score,
             prediction_omitted: json.is_some() && prediction.is_none(),
@@ -92,6 +95,7 @@ impl Row {
             member: member.name.clone(),
             station: body.station,
             part: body.part,
+            recipe: body.recipe,
             model: body.model,
             version: body.version,
             verdict: body.verdict,

@@ -1,7 +1,7 @@
 //! The handle of a running camera.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::Instant,
 };
@@ -9,28 +9,44 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::{
-    config::CameraConfig, driver, error::CameraError, feed::Health, frame::Frame, shared_feed::Shared,
+    config::CameraConfig,
+    driver,
+    error::CameraError,
+    feed::Health,
+    frame::{Frame, PartImage},
+    shared_feed::Shared,
 };
 
 /// A handle to a running camera. Dropping the last one stops the camera and kills its child process.
 #[derive(Clone, Debug)]
 pub struct Camera {
     shared: Arc<Shared>,
-    _worker: Arc<Worker>,
+    worker: Arc<Worker>,
 }
 
 impl Camera {
     /// Starts draining the camera on a thread of its own. Failures show in [`Self::health`].
     #[must_use]
     pub fn start(station: &str, config: CameraConfig) -> Self {
-        let shared = Arc::new(Shared::new(station, config.allow_frozen));
+        let shared = Arc::new(Shared::new(station, &config));
         let (stop, stopped) = oneshot::channel();
         let for_thread = Arc::clone(&shared);
         let thread = thread::Builder::new()
             .name("camera".to_owned())
-            .spawn(move || driver::run(&config, &for_thread, stopped))
+            .spawn(move || {
+                driver::run(&config, &for_thread, stopped);
+                for_thread.released.notify_one();
+            })
             .inspect_err(|error| shared.fail(CameraError::Down(format!("cannot start a thread: {error}"))));
-        Self { shared, _worker: Arc::new(Worker(thread.ok().map(|thread| (stop, thread)))) }
+        let stop = Mutex::new(thread.is_ok().then_some(stop));
+        Self { shared, worker: Arc::new(Worker { stop, thread: thread.ok() }) }
+    }
+
+    /// Stops the camera for all handles, and waits until it is free for another program.
+    pub async fn stop(&self) {
+        if self.worker.signal_stop() {
+            self.shared.released.notified().await;
+        }
     }
 
     /// Waits for the first image that begins to arrive at or after `after`, which may lie in the future. Cancel safe.
@@ -47,7 +63,7 @@ impl Camera {
     }
 
     /// Waits for the next image of a per-part camera. Cancel safe.
-    pub async fn next_part(&self) -> Frame {
+    pub async fn next_part(&self) -> PartImage {
         loop {
             if let Some(frame) = self.shared.feed().parts.pop_front() {
                 return frame;
@@ -69,13 +85,22 @@ impl Camera {
 }
 
 #[derive(Debug)]
-struct Worker(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+struct Worker {
+    stop: Mutex<Option<oneshot::Sender<()>>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Worker {
+    /// Returns whether the thread had not been told before.
+    fn signal_stop(&self) -> bool {
+        self.stop.lock().unwrap_or_else(PoisonError::into_inner).take().is_some()
+    }
+}
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        let Some((stop, thread)) = self.0.take() else { return };
-        drop(stop);
-        // The process may exit next, and the child must be dead by then. The thread only has to send a signal.
-        drop(thread.join());
+        self.signal_stop();
+        // The process may exit next, and the child must have ended by then.
+        drop(self.thread.take().map(JoinHandle::join));
     }
 }

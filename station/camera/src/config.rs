@@ -4,7 +4,7 @@ use std::{fmt, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use lineside_http::Url;
 
-use crate::redact;
+use crate::{genicam, redact};
 
 /// Allowed values of `camera_timeout`. A camera with a wired trigger may be silent for a whole shift.
 pub const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
@@ -16,9 +16,9 @@ const URL_BYTES_MAX: usize = 1000;
 const DEVICE_PREFIXES: [&str; 3] = ["/dev/video", "/dev/v4l/by-id/", "/dev/v4l/by-path/"];
 
 /// The keys of a station that begin with `camera`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq)]
 pub struct CameraConfig {
-    /// An HTTP or RTSP URL, or a video device. It may hold a password: show it only through [`redact`].
+    /// An HTTP, RTSP or GenICam URL, or a video device. It may hold a password: show it only through [`redact`].
     pub url: Option<String>,
     /// A program with its arguments, which writes images to its standard output.
     pub command: Vec<String>,
@@ -36,10 +36,20 @@ pub struct CameraConfig {
     pub mode: CameraMode,
     /// A video device's width and height, such as `1920x1080`; `None` keeps what it has.
     pub size: Option<String>,
-    /// A video device's pixel format or codec, by ffmpeg's name.
+    /// A video device's format by ffmpeg's name, or a GenICam camera's by its own.
     pub format: Option<String>,
-    /// A video device's frames per second.
+    /// The frames per second of a video device, or of a GenICam camera in free run.
     pub rate: Option<u32>,
+    /// What starts a GenICam camera's exposure: `software`, which `None` means too, `free-run`, or an input.
+    pub trigger: Option<String>,
+    /// A GenICam camera's exposure time.
+    pub exposure: Option<Duration>,
+    /// A GenICam camera's gain.
+    pub gain: Option<f64>,
+    /// The left, top, right and bottom edge of what a GenICam camera sends.
+    pub region: Option<[u32; 4]>,
+    /// A GenICam camera's further features, each as `Name=Value`.
+    pub features: Vec<String>,
 }
 
 /// When a camera sends images.
@@ -49,15 +59,19 @@ pub enum CameraMode {
     Continuous,
     /// Once for each part, on a trigger of its own.
     PerPart,
+    /// The same, and each image triggers the station.
+    Trigger,
 }
 
 /// What is wrong, and what to do about it.
-type Problem = (String, &'static str);
+pub(crate) type Problem = (String, &'static str);
 
 pub(crate) enum Source<'a> {
     Web(Url),
     Rtsp(Url),
     Device(&'a str),
+    /// With the camera's id, percent-encoded.
+    Genicam(&'a str),
     Command(&'a str, &'a [String]),
 }
 
@@ -76,6 +90,11 @@ impl Default for CameraConfig {
             size: None,
             format: None,
             rate: None,
+            trigger: None,
+            exposure: None,
+            gain: None,
+            region: None,
+            features: Vec::new(),
         }
     }
 }
@@ -110,7 +129,7 @@ impl CameraConfig {
         };
         let url = match &source {
             Source::Web(url) | Source::Rtsp(url) => Some(url),
-            Source::Device(_) | Source::Command(..) => None,
+            Source::Device(_) | Source::Genicam(_) | Source::Command(..) => None,
         };
         let has_login = self.user.is_some() || self.password_file.is_some();
         let has_video_mode = self.size.is_some() || self.format.is_some() || self.rate.is_some();
@@ -119,15 +138,24 @@ impl CameraConfig {
         } else if self.ca_file.is_some() && url.is_none_or(|url| url.scheme() != "https") {
             ("camera_ca_file is set without an https:// camera", "use https://, or remove camera_ca_file")
         } else if has_login && url.is_none() {
-            ("a device or a command has no login", "remove camera_user and camera_password_file")
+            ("this kind of camera has no login", "remove camera_user and camera_password_file")
         } else if has_login && url.is_some_and(|url| !url.username().is_empty() || url.password().is_some()) {
             ("the camera has two logins", "remove the one in the URL")
         } else if self.user.is_some() != self.password_file.is_some() {
             ("only one of camera_user and camera_password_file is set", "set both")
-        } else if self.mode == CameraMode::PerPart && !matches!(source, Source::Command(..)) {
+        } else if self.rate.is_some_and(|rate| !(1..=1000).contains(&rate)) {
+            ("camera_rate is out of range", "use 1 to 1000 frames per second")
+        } else if let Source::Genicam(_) = source {
+            return genicam::problem(self).map_or(Ok(source), Err);
+        } else if let Some(key) = self.genicam_key() {
+            return Err((
+                format!("{key} is for a genicam:// camera"),
+                "remove it, and set it in the camera itself",
+            ));
+        } else if self.mode != CameraMode::Continuous && !matches!(source, Source::Command(..)) {
             (
-                "camera_mode = \"per-part\" is set without a camera_command",
-                "remove camera_mode, or use a command",
+                "camera_mode is set without a camera_command or a genicam:// camera",
+                "remove it, or use one of these",
             )
         } else if has_video_mode && !matches!(source, Source::Device(_)) {
             (
@@ -138,12 +166,22 @@ impl CameraConfig {
             ("camera_size is no width and height", "write it like \"1920x1080\"")
         } else if !self.format.as_deref().is_none_or(is_format) {
             ("camera_format is no name of a format", "use ffmpeg's, such as \"mjpeg\" or \"yuyv422\"")
-        } else if self.rate.is_some_and(|rate| !(1..=1000).contains(&rate)) {
-            ("camera_rate is out of range", "use 1 to 1000 frames per second")
         } else {
             return Ok(source);
         };
         Err((why.to_owned(), remedy))
+    }
+
+    /// The first key that is set of those which only a GenICam camera has.
+    fn genicam_key(&self) -> Option<&'static str> {
+        let keys = [
+            ("camera_trigger", self.trigger.is_some()),
+            ("camera_exposure", self.exposure.is_some()),
+            ("camera_gain", self.gain.is_some()),
+            ("camera_region", self.region.is_some()),
+            ("camera_features", !self.features.is_empty()),
+        ];
+        keys.into_iter().find(|(_, is_set)| *is_set).map(|(key, _)| key)
     }
 }
 
@@ -169,6 +207,12 @@ fn parse(text: &str) -> Result<Source<'_>, Problem> {
             format!("camera has a space, a '#', a character outside ASCII or over {URL_BYTES_MAX} bytes");
         return Err((why, "percent-encode such characters, or use camera_user and camera_password_file"));
     }
+    match text.strip_prefix(genicam::SCHEME) {
+        // Aravis would take any camera that it finds.
+        Some("") => return Err(("genicam:// names no camera".into(), "paste a line of `lineside cameras`")),
+        Some(id) => return Ok(Source::Genicam(id)),
+        None => {}
+    }
     let device = DEVICE_PREFIXES.iter().find_map(|prefix| text.strip_prefix(prefix));
     if device.is_some_and(|name| !name.is_empty() && !name.contains('/') && !name.starts_with('.')) {
         return Ok(Source::Device(text));
@@ -178,7 +222,7 @@ fn parse(text: &str) -> Result<Source<'_>, Problem> {
         Some(url) if matches!(url.scheme(), "http" | "https") => Ok(Source::Web(url)),
         Some(url) if matches!(url.scheme(), "rtsp" | "rtsps") => Ok(Source::Rtsp(url)),
         _ => Err((
-            "camera is neither an http://, https://, rtsp:// or rtsps:// URL nor a device like /dev/video0"
+            "camera is neither an http://, https://, rtsp://, rtsps:// or genicam:// URL nor a device like /dev/video0"
                 .into(),
             "correct it, or use camera_command for another source",
         )),

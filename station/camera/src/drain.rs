@@ -82,7 +82,7 @@ pub(crate) async fn per_part(
             chunk = chunks.next() => {
                 for frame in split(&mut splitter, &chunk?)? {
                     up_at = None;
-                    if shared.update(|feed| feed.publish_part(frame)) {
+                    if shared.update(|feed| feed.publish_part(frame.into())) {
                         (missing, hung_at) = (0, None);
                     }
                     shared.delivered.notify_one();

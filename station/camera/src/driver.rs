@@ -16,7 +16,7 @@ use crate::{
     CameraConfig,
     config::Source,
     error::CameraError,
-    ffmpeg,
+    ffmpeg, genicam,
     program::{self, Program},
     retry::Backoff,
     rtsp,
@@ -77,6 +77,7 @@ async fn read(config: &CameraConfig, shared: &Shared) -> Result<Infallible, Came
             Err(rtsp::explain(error, url, config).await)
         }
         Source::Device(path) => program::read(ffmpeg::device(path, config)?, config, shared).await,
+        Source::Genicam(id) => genicam::read(&genicam::settings(id, config), config.timeout, shared).await,
         Source::Command(name, arguments) => {
             program::read(Program::command(name, arguments), config, shared).await
         }

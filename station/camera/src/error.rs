@@ -18,6 +18,9 @@ pub enum CameraError {
     /// The video's frames build on one that was lost or damaged.
     #[error("the camera's video is unusable until its next key frame: {0}")]
     Damaged(String),
+    /// The frame lacks data. With the remedy.
+    #[error("the camera's frame is incomplete, since packets were lost: {0}")]
+    Incomplete(String),
     /// The video's frames arrive later and later after their timestamps.
     #[error(
         "the camera's video lags behind its timestamps: lower its resolution or frame rate, or use a faster machine \
@@ -44,7 +47,7 @@ impl CameraError {
         match self {
             Self::Starting => "starting",
             Self::Down(_) | Self::LoginRejected(_) => "down",
-            Self::Damaged(_) => "damaged",
+            Self::Damaged(_) | Self::Incomplete(_) => "damaged",
             Self::Lagging => "lagging",
             Self::Stalled => "stalled",
             Self::Frozen => "frozen",

@@ -7,7 +7,10 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::{error::CameraError, frame::Frame};
+use crate::{
+    error::CameraError,
+    frame::{Frame, PartImage},
+};
 
 /// How long an image repeats before the camera is frozen. A snapshot may repeat until the sensor's next exposure.
 const FROZEN_AFTER: Duration = Duration::from_millis(500);
@@ -29,7 +32,12 @@ pub(crate) struct Feed {
     /// One for each caller that still waits.
     requests: Vec<(Instant, oneshot::Sender<Result<Frame, CameraError>>)>,
     /// The images of a per-part camera, each of which the station must count.
-    pub(crate) parts: VecDeque<Frame>,
+    pub(crate) parts: VecDeque<PartImage>,
+    /// Whether each of them is a part, so that a repeated one needs a result too.
+    pub(crate) is_trigger: bool,
+    /// The images that found no room in `parts`, and the frames that were lost before them.
+    overflow: u64,
+    loss: Option<Loss>,
     error: Option<CameraError>,
     frames: u64,
     dropped: u64,
@@ -46,6 +54,9 @@ impl Feed {
             last_snapshot: None,
             requests: Vec::new(),
             parts: VecDeque::new(),
+            is_trigger: false,
+            overflow: 0,
+            loss: None,
             error,
             frames: 0,
             dropped: 0,
@@ -86,12 +97,41 @@ impl Feed {
     }
 
     /// Takes an image of a per-part camera, and returns whether it is usable.
-    pub(crate) fn publish_part(&mut self, frame: Frame) -> bool {
-        let is_usable = self.accept(None, frame.clone());
-        if is_usable && self.parts.len() < PARTS_MAX {
-            self.parts.push_back(frame);
+    pub(crate) fn publish_part(&mut self, mut image: PartImage) -> bool {
+        if image.frame.as_ref().is_ok_and(|frame| !self.accept(None, frame.clone())) {
+            if !self.is_trigger {
+                return false;
+            }
+            image.frame = Err(CameraError::Frozen);
+        }
+        let is_usable = image.frame.is_ok();
+        image.lost = image.lost.saturating_add(std::mem::take(&mut self.overflow));
+        if self.parts.len() < PARTS_MAX {
+            self.parts.push_back(image);
+        } else {
+            self.overflow = image.lost.saturating_add(1);
         }
         is_usable
+    }
+
+    /// Takes what a camera has sent for the software trigger at `triggered`. A failure ends only the requests up to then.
+    pub(crate) fn publish_triggered(&mut self, triggered: Instant, frame: Result<Frame, CameraError>) {
+        self.last_snapshot = Some(triggered);
+        let error = match frame.map(|frame| self.accept(Some(triggered), frame)) {
+            Ok(true) => return,
+            Ok(false) => CameraError::Frozen,
+            Err(error) => error,
+        };
+        // A second exposure could show a later part.
+        for (_, sender) in self.requests.extract_if(.., |(after, _)| *after <= triggered) {
+            drop(sender.send(Err(error.clone())));
+        }
+    }
+
+    /// Counts frames that were incomplete, or of which nothing arrived.
+    pub(crate) fn count_lost(&mut self, frames: u64, remedy: &str, now: Instant) {
+        self.dropped = self.dropped.saturating_add(frames);
+        self.loss = Some(Loss { last: now, remedy: remedy.to_owned() });
     }
 
     /// Counts an image that may not show the scene as it is now.
@@ -139,7 +179,7 @@ impl Feed {
     pub(crate) fn health(&self) -> Health {
         let last_frame = self.last.as_ref().map(|frame| frame.arrived);
         let Self { frames, dropped, restarts, .. } = *self;
-        Health { error: self.error.clone(), frames, dropped, restarts, last_frame }
+        Health { error: self.error.clone(), frames, dropped, restarts, last_frame, loss: self.loss.clone() }
     }
 }
 
@@ -156,6 +196,17 @@ pub struct Health {
     pub restarts: u64,
     /// When the last usable image arrived.
     pub last_frame: Option<Instant>,
+    /// Set if a GenICam camera's packets were lost.
+    pub loss: Option<Loss>,
+}
+
+/// Frames that were incomplete, or of which nothing arrived.
+#[derive(Clone, Debug)]
+pub struct Loss {
+    /// When the last one was noticed.
+    pub last: Instant,
+    /// What to do about it.
+    pub remedy: String,
 }
 
 #[cfg(test)]
@@ -251,6 +302,39 @@ mod tests {
         snapshot(&mut feed, "b", 800);
         snapshot(&mut feed, "c", 820);
         assert_eq!(result(&mut reply), "c");
+    }
+
+    #[test]
+    fn triggered_frame_and_its_failure_reach_only_the_requests_before_its_trigger() {
+        let mut feed = TestFeed::new(false);
+        let expose = |feed: &mut TestFeed, ms, bytes: Option<&'static str>| {
+            let arrived = feed.1 + Duration::from_millis(ms);
+            let frame = bytes.map(|bytes| Frame { bytes: bytes.into(), media_type: "image/bmp", arrived });
+            feed.0.publish_triggered(arrived, frame.ok_or(CameraError::Incomplete(String::new())));
+        };
+        let mut replies = [10, 20, 30].map(|ms| feed.request(ms));
+        [(10, None), (20, Some("a")), (29, Some("b"))]
+            .into_iter()
+            .for_each(|(ms, bytes)| expose(&mut feed, ms, bytes));
+        assert_eq!(replies.each_mut().map(result), ["damaged", "frozen", "waiting"]);
+        expose(&mut feed, 30, Some("c"));
+        assert_eq!(result(&mut replies[2]), "c");
+    }
+
+    #[test]
+    fn camera_that_triggers_accounts_for_every_image() {
+        let mut feed = TestFeed::new(false);
+        feed.0.is_trigger = true;
+        let mut take = |images: &[&'static str]| {
+            for bytes in images {
+                feed.0.publish_part(
+                    Frame { bytes: (*bytes).into(), media_type: "image/bmp", arrived: feed.1 }.into(),
+                );
+            }
+            feed.0.parts.drain(..).map(|image| (image.frame.is_ok(), image.lost)).collect::<Vec<_>>()
+        };
+        assert_eq!(take(&["a", "b", "c", "d", "e", "f"]), [(false, 0), (true, 0), (true, 0), (true, 0)]);
+        assert_eq!(take(&["g"]), [(true, 2)]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! ```text
 //! web      snapshot or MJPEG ─┐
 //! program  ffmpeg, a command ─┴► drain: split ► pace, video ► feed ► Camera::frame_after, Camera::next_part
+//! genicam  a child process ─────────────────────────────────────┘
 //! ```
 //!
 //! **Invariant:** no image is decoded here, and no error, log line or `Debug` text has a password.
@@ -15,6 +16,7 @@ mod error;
 mod feed;
 mod ffmpeg;
 mod frame;
+mod genicam;
 mod pace;
 mod program;
 mod retry;
@@ -28,9 +30,9 @@ mod web;
 pub use camera::Camera;
 pub use config::{CameraConfig, CameraMode, TIMEOUTS};
 pub use error::CameraError;
-pub use feed::Health;
+pub use feed::{Health, Loss};
 #[doc(hidden)]
 pub use ffmpeg::log::fuzz_log;
-pub use frame::Frame;
+pub use frame::{Frame, PartImage};
 pub use secret::redact;
 pub use split::{SplitError, Splitter};

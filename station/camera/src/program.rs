@@ -96,7 +96,9 @@ pub(crate) async fn read(
         CameraMode::Continuous => {
             drain::stream(&mut running, Splitter::images(), pace, config.timeout, shared).await
         }
-        CameraMode::PerPart => drain::per_part(&mut running, config.timeout, shared).await,
+        CameraMode::PerPart | CameraMode::Trigger => {
+            drain::per_part(&mut running, config.timeout, shared).await
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use crate::{
+    config::{CameraConfig, CameraMode},
     error::CameraError,
     feed::{Feed, Reply},
 };
@@ -21,16 +22,21 @@ pub(crate) struct Shared {
     pub(crate) missed: Notify,
     /// Wakes the reader of a per-part camera's images.
     pub(crate) delivered: Notify,
+    /// Tells that the thread has released the camera.
+    pub(crate) released: Notify,
 }
 
 impl Shared {
-    pub(crate) fn new(station: &str, allow_frozen: bool) -> Self {
+    pub(crate) fn new(station: &str, config: &CameraConfig) -> Self {
+        let mut feed = Feed::new(config.allow_frozen);
+        feed.is_trigger = config.mode == CameraMode::Trigger;
         Self {
             station: station.to_owned(),
-            feed: Mutex::new(Feed::new(allow_frozen)),
+            feed: Mutex::new(feed),
             requested: Notify::new(),
             missed: Notify::new(),
             delivered: Notify::new(),
+            released: Notify::new(),
         }
     }
 

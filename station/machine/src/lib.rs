@@ -15,6 +15,6 @@ mod signals;
 #[cfg(test)]
 mod tests;
 
-pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Output, State, Timing};
+pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Mode, Output, State, Timing};
 pub use outcome::{ErrorCode, Finding, Outcome};
-pub use signals::{PlcSignals, StationSignals};
+pub use signals::{PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{ErrorCode, Finding, Outcome, PlcSignals, StationSignals, pairing::Pairing};
+use crate::{ErrorCode, Finding, Outcome, Part, PlcSignals, StationSignals, pairing::Pairing};
 
 /// How often the heartbeat rises.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,8 +17,19 @@ pub struct Timing {
     pub camera_delay: Duration,
     /// An inspection that has no verdict by then is an error.
     pub deadline: Duration,
-    /// Whether the camera sends one image for each part, as [`Input::PartImage`].
-    pub is_per_part: bool,
+    /// How images come.
+    pub mode: Mode,
+}
+
+/// How a camera's images relate to parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// A trigger asks for an image, which comes as [`Input::Image`].
+    Continuous,
+    /// The camera sends one [`Input::PartImage`] for each part, and something else triggers.
+    PerPart,
+    /// Each [`Input::PartImage`] is a part and its trigger. The PLC's trigger and acknowledge are ignored.
+    Trigger,
 }
 
 /// What happens to a station.
@@ -45,6 +56,8 @@ pub enum Input {
     PartImage {
         /// When the image arrived from the camera.
         arrived: Instant,
+        /// The frames that the camera's counter shows as lost since the image before.
+        lost: u64,
     },
     /// The model delivered a prediction.
     Prediction {
@@ -73,8 +86,6 @@ pub enum Output {
     Acquire {
         /// The inspection.
         number: u64,
-        /// The PLC's part number, if a PLC triggered.
-        part: Option<u16>,
         /// The earliest time at which the image may have arrived.
         not_before: Instant,
     },
@@ -82,6 +93,8 @@ pub enum Output {
     Infer {
         /// The inspection.
         number: u64,
+        /// The part, if a PLC or the camera triggered.
+        part: Option<Part>,
         /// When the prediction is of no more use.
         deadline: Instant,
     },
@@ -94,8 +107,8 @@ pub enum Output {
 pub struct Finished {
     /// Counts the station's inspections from 1.
     pub number: u64,
-    /// The PLC's part number, if a PLC triggered.
-    pub part: Option<u16>,
+    /// The part, if a PLC or the camera triggered.
+    pub part: Option<Part>,
     /// The result.
     pub outcome: Outcome,
     /// The prediction's score.
@@ -144,7 +157,7 @@ pub struct Counts {
     pub nok: u64,
     /// Results that were errors.
     pub errors: u64,
-    /// Triggers that came during an inspection.
+    /// Triggers that came during an inspection, and parts whose frame was lost.
     pub missed: u64,
 }
 
@@ -158,6 +171,8 @@ pub struct Machine {
     /// The result that the PLC can read.
     result: Option<Finished>,
     counts: Counts,
+    /// The last part's running number, if the camera triggers.
+    running_number: u16,
     heartbeat: u16,
     next_heartbeat: Instant,
     stopped: bool,
@@ -167,7 +182,7 @@ pub struct Machine {
 #[derive(Clone, Copy, Debug)]
 struct Running {
     number: u64,
-    part: Option<u16>,
+    part: Option<Part>,
     triggered: Instant,
     image_wait: Option<Duration>,
 }
@@ -179,9 +194,10 @@ impl Machine {
             timing,
             plc: PlcSignals::default(),
             running: None,
-            pairing: timing.is_per_part.then(|| Pairing::new(timing.deadline)),
+            pairing: (timing.mode == Mode::PerPart).then(|| Pairing::new(timing.deadline)),
             result: None,
             counts: Counts::default(),
+            running_number: 0,
             heartbeat: 0,
             next_heartbeat: now + HEARTBEAT_INTERVAL,
             stopped: false,
@@ -195,6 +211,7 @@ impl Machine {
         self.advance(now);
         match input {
             _ if self.stopped => {}
+            Input::Signals(signals) if self.timing.mode == Mode::Trigger => self.plc.part = signals.part,
             Input::Signals(signals) => self.read_signals(signals, now),
             Input::PlcReconnected => self.plc.trigger = None,
             Input::PlcLost => self.lose_plc(now),
@@ -205,7 +222,10 @@ impl Machine {
             }
             Input::Trigger => self.start(None, now),
             Input::Image { number, arrived } => self.take_image(number, arrived, now),
-            Input::PartImage { arrived } => self.take_part_image(arrived, now),
+            Input::PartImage { arrived, lost } if self.timing.mode == Mode::Trigger => {
+                self.start_with_image(arrived, lost, now);
+            }
+            Input::PartImage { arrived, .. } => self.take_part_image(arrived, now),
             Input::Prediction { number, finding } => {
                 if self.is_running(number) && self.state() == State::Inferring {
                     self.finish(finding.outcome(), finding.score, now);
@@ -242,14 +262,22 @@ impl Machine {
         }
     }
 
+    /// What the PLC has set, as far as it counts.
+    pub fn plc_signals(&self) -> PlcSignals {
+        self.plc
+    }
+
     /// What the PLC is to see.
     pub fn signals(&self) -> StationSignals {
         let plc_is_idle = self.plc.trigger == Some(false) && !self.plc.acknowledge;
+        let is_complete = self.timing.mode == Mode::Trigger || self.result.is_none() && plc_is_idle;
+        let part = self.result.and_then(|result| result.part).unwrap_or_default();
         StationSignals {
-            ready: self.state() == State::Idle && self.result.is_none() && plc_is_idle,
+            ready: self.state() == State::Idle && is_complete,
             busy: self.running.is_some(),
             result: self.result.map(|result| result.outcome),
-            part: self.result.and_then(|result| result.part).unwrap_or(0),
+            part: part.number,
+            recipe: part.recipe,
             score: self.result.and_then(|result| result.score),
             deadline: self.result.map(|result| result.triggered + self.timing.deadline),
             heartbeat: self.heartbeat,
@@ -289,15 +317,35 @@ impl Machine {
         if self.running.is_none() {
             return self.start(Some(signals.part), now);
         }
-        // The PLC now waits for two results and has one register: either verdict could be taken for the other part's.
+        self.fail_both(signals.part, now);
+    }
+
+    /// The PLC now waits for two results and has one register: either verdict could be taken for the other part's.
+    fn fail_both(&mut self, second: Part, now: Instant) {
         self.counts.missed += 1;
         self.fail(ErrorCode::MissedTrigger, now);
-        self.begin(Some(signals.part), now);
+        self.begin(Some(second), now);
         self.fail(ErrorCode::MissedTrigger, now);
     }
 
+    fn start_with_image(&mut self, arrived: Instant, lost: u64, now: Instant) {
+        self.counts.missed = self.counts.missed.saturating_add(lost);
+        // Lost parts use up their numbers. 0 is kept for "no result".
+        let numbers = u64::from(u16::MAX);
+        self.running_number = ((u64::from(self.running_number) + lost % numbers) % numbers + 1) as u16;
+        let part = Part { number: self.running_number, ..self.plc.part };
+        if self.running.is_some() {
+            return self.fail_both(part, now);
+        }
+        let number = self.begin(Some(part), arrived);
+        // An image that has waited past its deadline must not be inferred.
+        self.advance(now);
+        self.take_image(number, arrived, now);
+    }
+
     fn lose_plc(&mut self, now: Instant) {
-        self.plc.trigger = None;
+        // The PLC may change its recipe meanwhile.
+        (self.plc.trigger, self.plc.part) = (None, Part::default());
         self.fail(ErrorCode::PlcLost, now);
         self.withdraw(ErrorCode::PlcLost);
     }
@@ -311,15 +359,15 @@ impl Machine {
         }
     }
 
-    fn start(&mut self, part: Option<u16>, now: Instant) {
+    fn start(&mut self, part: Option<Part>, now: Instant) {
         let number = self.begin(part, now);
         if self.pairing.as_mut().is_some_and(|pairing| !pairing.trigger(now)) {
             return self.fail(ErrorCode::UnpairedImage, now);
         }
-        self.outputs.push(Output::Acquire { number, part, not_before: now + self.timing.camera_delay });
+        self.outputs.push(Output::Acquire { number, not_before: now + self.timing.camera_delay });
     }
 
-    fn begin(&mut self, part: Option<u16>, now: Instant) -> u64 {
+    fn begin(&mut self, part: Option<Part>, now: Instant) -> u64 {
         self.counts.triggers += 1;
         let number = self.counts.triggers;
         self.result = None;
@@ -336,7 +384,8 @@ impl Machine {
             return self.fail(ErrorCode::OldImage, now);
         }
         running.image_wait = Some(now.saturating_duration_since(running.triggered));
-        self.outputs.push(Output::Infer { number, deadline: running.triggered + self.timing.deadline });
+        let (part, deadline) = (running.part, running.triggered + self.timing.deadline);
+        self.outputs.push(Output::Infer { number, part, deadline });
     }
 
     fn take_part_image(&mut self, arrived: Instant, now: Instant) {

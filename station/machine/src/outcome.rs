@@ -76,23 +76,25 @@ pub enum ErrorCode {
     Truncated = 10,
     /// The prediction passes the part, but is marked as unsure.
     Unsure = 11,
-    /// The PLC triggered during an inspection.
+    /// The PLC or the camera triggered during an inspection.
     MissedTrigger = 12,
     /// The connection to the PLC broke during the handshake.
     PlcLost = 13,
     /// The station stopped during the inspection.
     Stopped = 14,
-    /// The video's frames build on one that was lost or damaged.
+    /// The image is incomplete, or the video's frames build on one that was lost or damaged.
     DamagedImage = 15,
     /// The images of a per-part camera are out of step with the triggers.
     UnpairedImage = 16,
     /// The model passes the part, but the image is outside the limits of its image check.
     ImageCheck = 17,
+    /// The trigger names no recipe, or one that the settings lack.
+    UnknownRecipe = 18,
 }
 
 impl ErrorCode {
     /// Every code, in the order of the numbers.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::CameraDown,
         Self::NoImage,
         Self::FrozenImage,
@@ -110,6 +112,7 @@ impl ErrorCode {
         Self::DamagedImage,
         Self::UnpairedImage,
         Self::ImageCheck,
+        Self::UnknownRecipe,
     ];
 
     /// The value that a PLC reads.
@@ -140,7 +143,7 @@ impl ErrorCode {
             Self::NoVerdict => ("no_verdict", "the prediction has no verdict that equals `pass` or `fail`"),
             Self::Truncated => ("truncated", "the prediction is truncated, so it cannot pass the part"),
             Self::Unsure => ("unsure", "the prediction is unsure, so it cannot pass the part"),
-            Self::MissedTrigger => ("missed_trigger", "the PLC triggered while an inspection was running"),
+            Self::MissedTrigger => ("missed_trigger", "a trigger came while an inspection was running"),
             Self::PlcLost => ("plc_lost", "the connection to the PLC broke during the handshake"),
             Self::Stopped => ("stopped", "the station stopped during the inspection"),
             Self::DamagedImage => ("damaged_image", "the camera's video is damaged"),
@@ -150,6 +153,7 @@ impl ErrorCode {
                  each image must arrive after its trigger and before the `deadline`",
             ),
             Self::ImageCheck => ("image_check", "the image check failed"),
+            Self::UnknownRecipe => ("unknown_recipe", "the trigger names none of the station's `recipes`"),
         }
     }
 }

@@ -4,6 +4,37 @@ use std::time::Instant;
 
 use crate::{Counts, Outcome};
 
+/// Most characters of a part's identifier.
+pub const PART_ID_CHARS_MAX: usize = 32;
+
+/// What the PLC says about a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// Its number, which is returned with the result.
+    pub number: u16,
+    /// The recipe that inspects it; 0 for none.
+    pub recipe: u16,
+    /// Its identifier, up to the first zero byte.
+    pub id: [u8; PART_ID_CHARS_MAX],
+}
+
+impl Part {
+    /// The identifier without the padding and line break at its end, and with `\xNN` for a byte that is not printable.
+    pub fn id_text(&self) -> String {
+        let bytes = self.id.split(|byte| *byte == 0).next().unwrap_or_default();
+        let text = |&byte: &u8| match byte {
+            b' '..=b'~' => char::from(byte).to_string(),
+            _ => format!("\\x{byte:02x}"),
+        };
+        bytes.trim_ascii_end().iter().map(text).collect()
+    }
+
+    /// What names its record: the identifier, or else the number.
+    pub fn name(&self) -> String {
+        Some(self.id_text()).filter(|id| !id.is_empty()).unwrap_or_else(|| self.number.to_string())
+    }
+}
+
 /// What the PLC sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlcSignals {
@@ -11,8 +42,8 @@ pub struct PlcSignals {
     pub trigger: Option<bool>,
     /// A rising edge clears the result.
     pub acknowledge: bool,
-    /// The part number, read at the trigger's edge.
-    pub part: u16,
+    /// Read at the trigger's edge, or when the camera triggers.
+    pub part: Part,
 }
 
 /// What the station sets. The default passes no part.
@@ -26,6 +57,8 @@ pub struct StationSignals {
     pub result: Option<Outcome>,
     /// The part number that the result belongs to; 0 without a result.
     pub part: u16,
+    /// The recipe that the result belongs to; 0 without a result.
+    pub recipe: u16,
     /// The score of the result's prediction.
     pub score: Option<f64>,
     /// When it is too late to send the result's verdict.

@@ -1,3 +1,4 @@
+mod camera_trigger;
 mod per_part;
 
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ impl TestStation {
     fn new() -> Self {
         #[expect(clippy::disallowed_methods, reason = "any start will do")]
         let now = Instant::now();
-        let timing = Timing { camera_delay: ms(DELAY_MS), deadline: ms(DEADLINE_MS), is_per_part: false };
+        let timing = Timing { camera_delay: ms(DELAY_MS), deadline: ms(DEADLINE_MS), mode: Mode::Continuous };
         Self { machine: Machine::new(timing, now), now }
     }
 
@@ -39,7 +40,7 @@ impl TestStation {
     }
 
     fn plc(&mut self, trigger: bool, acknowledge: bool, part: u16) -> Vec<Output> {
-        self.handle(Input::Signals(PlcSignals { trigger: Some(trigger), acknowledge, part }))
+        self.handle(Input::Signals(PlcSignals { trigger: Some(trigger), acknowledge, part: numbered(part) }))
     }
 
     fn trigger(&mut self, part: u16) -> Vec<Output> {
@@ -67,6 +68,10 @@ impl TestStation {
     }
 }
 
+fn numbered(number: u16) -> Part {
+    Part { number, ..Part::default() }
+}
+
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -77,10 +82,13 @@ fn handshake_runs_from_ready_to_ready() {
     station.plc(false, false, 0);
     assert_eq!(station.seen(), (true, false, 0, 0));
     let start = station.now;
-    let acquire = Output::Acquire { number: 1, part: Some(7), not_before: start + ms(DELAY_MS) };
+    let acquire = Output::Acquire { number: 1, not_before: start + ms(DELAY_MS) };
     assert_eq!(station.plc(true, false, 7), [acquire]);
     assert_eq!(station.seen(), (false, true, 0, 0));
-    assert_eq!(station.image(1), [Output::Infer { number: 1, deadline: start + ms(DEADLINE_MS) }]);
+    assert_eq!(
+        station.image(1),
+        [Output::Infer { number: 1, part: Some(numbered(7)), deadline: start + ms(DEADLINE_MS) }]
+    );
     station.plc(true, false, 8);
     station.predict(1, PASS);
     assert_eq!(station.seen(), (false, false, 1, 7));
@@ -190,7 +198,7 @@ fn second_edge_fails_both_parts() {
     let missed = Outcome::Error(ErrorCode::MissedTrigger);
     assert_eq!(
         [(first.part, first.outcome), (second.part, second.outcome)],
-        [(Some(7), missed), (Some(8), missed)]
+        [(Some(numbered(7)), missed), (Some(numbered(8)), missed)]
     );
     assert_eq!(station.predict(1, PASS), []);
     assert_eq!(station.seen(), (false, false, 3, 8));
@@ -219,6 +227,18 @@ fn verdict_that_may_not_have_reached_the_plc_is_withdrawn() {
     }
 }
 
+#[test]
+fn identifier_names_the_part_without_its_padding() {
+    let name = |text: &[u8]| {
+        let mut part = numbered(7);
+        part.id[..text.len()].copy_from_slice(text);
+        part.name()
+    };
+    assert_eq!([name(b""), name(b"  "), name(b"SN 1\r\n"), name(b"AB\0old")], ["7", "7", "SN 1", "AB"]);
+    assert_eq!(name(b"01\x1d21\xe4"), r"01\x1d21\xe4");
+    assert_eq!(name(&[0xff; PART_ID_CHARS_MAX]).len(), lineside_wire::PART_BYTES_MAX);
+}
+
 /// An event of a random run. `age` counts back from the newest inspection to the one that the event names.
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -235,7 +255,7 @@ fn event() -> impl Strategy<Value = Event> {
     let signals = any::<(bool, bool, u16)>().prop_map(|(trigger, acknowledge, part)| PlcSignals {
         trigger: Some(trigger),
         acknowledge,
-        part,
+        part: Part { recipe: !part, ..numbered(part) },
     });
     prop_oneof![
         5 => signals.prop_map(|signals| Event::Other(Input::Signals(signals))),
@@ -253,7 +273,7 @@ proptest! {
     #[test]
     fn ok_needs_a_fresh_image_and_a_timely_pass_of_its_own_trigger(events in vec((0_u64..90, event()), 0..120)) {
         let mut station = TestStation::new();
-        let (mut newest, mut triggered, mut level, mut part) = (0_u64, station.now, None, 0);
+        let (mut newest, mut triggered, mut level, mut part) = (0_u64, station.now, None, Part::default());
         let (mut has_image, mut has_earned_ok, mut finished) = (false, false, Vec::new());
         for (pause_ms, event) in events.into_iter().chain([(0, Event::Other(Input::Stop))]) {
             station.now += ms(pause_ms);
@@ -290,11 +310,11 @@ proptest! {
                 prop_assert_eq!(signals.counts.triggers, newest + u64::from(edge.is_some()));
             }
             if signals.counts.triggers != newest {
-                (newest, triggered, part) = (signals.counts.triggers, station.now, edge.unwrap_or(0));
+                (newest, triggered, part) = (signals.counts.triggers, station.now, edge.unwrap_or_default());
                 (has_image, has_earned_ok) = (false, false);
             }
             prop_assert!(signals.result != Some(Outcome::Ok) || has_earned_ok);
-            prop_assert!(signals.result.is_none() || (signals.part == part && !signals.ready && !signals.busy));
+            prop_assert!(signals.result.is_none() || ((signals.part, signals.recipe) == (part.number, part.recipe) && !signals.ready && !signals.busy));
             prop_assert!(station.now < station.machine.next_wake());
         }
         prop_assert_eq!(finished, (1..=newest).collect::<Vec<_>>());

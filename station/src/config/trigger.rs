@@ -5,13 +5,17 @@ use std::{
     time::Duration,
 };
 
+use lineside_station_machine::PART_ID_CHARS_MAX;
 use lineside_wire::TriggerKind;
 
 use super::{InvalidStation, MILLISECOND, MINUTE, check, check_time};
-use crate::registers::REGISTERS;
+use crate::registers::RegisterMap;
 
 /// Most addresses in `allow`.
 const ALLOWED_MAX: usize = 64;
+
+/// Longest name of a Logix tag: a program and two members, of 40 characters each.
+const TAG_BYTES_MAX: usize = 128;
 
 /// What starts an inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +30,7 @@ pub enum TriggerConfig {
     /// A PLC that connects to the station.
     ModbusServer(ModbusServerConfig),
     /// A PLC that the station connects to.
-    ModbusClient(ModbusClientConfig),
+    PlcClient(PlcClientConfig),
 }
 
 /// The station as a Modbus TCP server. It responds to every unit id.
@@ -38,25 +42,55 @@ pub struct ModbusServerConfig {
     pub allow: Vec<IpAddr>,
     /// The address of the map's first register, from 0.
     pub base: u16,
+    /// The part's identifier, if the PLC sends one.
+    pub part_id: Option<PartIdConfig>,
     /// Longest time for one request, and the silence after which a new connection counts as a reconnection.
     pub timeout: Duration,
 }
 
-/// The station as a Modbus TCP client.
+/// The station as a PLC's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ModbusClientConfig {
-    /// The PLC's host and port.
+pub struct PlcClientConfig {
+    /// The PLC's host and port. Only Modbus needs the port.
     pub address: String,
-    /// The PLC's unit id.
-    pub unit: u8,
-    /// The address of the map's first register, from 0.
+    /// How it is spoken to, and where its words are.
+    pub protocol: Protocol,
+    /// The index of the map's first word, from 0.
     pub base: u16,
-    /// Where the PLC's program sets trigger, acknowledge and part number.
-    pub read_from: RegisterTable,
+    /// The part's identifier, if the PLC sends one.
+    pub part_id: Option<PartIdConfig>,
     /// The time between two reads of the trigger, which adds to the time that the PLC waits.
     pub poll: Duration,
     /// Longest time to connect, and for one response.
     pub timeout: Duration,
+}
+
+/// A client's protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// Modbus TCP.
+    Modbus {
+        /// The PLC's unit id.
+        unit: u8,
+        /// Where the PLC's program sets its signals.
+        read_from: RegisterTable,
+    },
+    /// EtherNet/IP, to a Logix controller.
+    EtherNetIp {
+        /// An array of `INT`.
+        tag: String,
+        /// The controller's slot in the backplane.
+        slot: u8,
+    },
+    /// Siemens S7 communication.
+    S7 {
+        /// The data block's number.
+        db: u16,
+        /// The CPU's rack.
+        rack: u8,
+        /// The CPU's slot.
+        slot: u8,
+    },
 }
 
 /// One of a Modbus server's two tables of registers.
@@ -68,19 +102,51 @@ pub enum RegisterTable {
     Input,
 }
 
+/// A text in the PLC's registers, two characters in each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartIdConfig {
+    /// The most characters that it has.
+    pub length: u8,
+    /// Which byte of a register is the earlier character.
+    pub byte_order: ByteOrder,
+}
+
+/// The order of a register's two characters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ByteOrder {
+    /// The high byte first.
+    BigEndian,
+    /// The low byte first.
+    LittleEndian,
+}
+
 impl TriggerConfig {
     /// The value of the key `kind`.
     pub fn kind(&self) -> &'static str {
+        let kind = match self {
+            Self::Call {} => TriggerKind::CALL,
+            Self::Timer { .. } => TriggerKind::TIMER,
+            Self::ModbusServer(_) => TriggerKind::MODBUS_SERVER,
+            Self::PlcClient(client) => match client.protocol {
+                Protocol::Modbus { .. } => TriggerKind::MODBUS_CLIENT,
+                Protocol::EtherNetIp { .. } => TriggerKind::ETHERNET_IP,
+                Protocol::S7 { .. } => TriggerKind::S7,
+            },
+        };
+        kind.name
+    }
+
+    /// The part's identifier, if a PLC sends one.
+    pub fn part_id(&self) -> Option<PartIdConfig> {
         match self {
-            Self::Call {} => TriggerKind::CALL.name,
-            Self::Timer { .. } => TriggerKind::TIMER.name,
-            Self::ModbusServer(_) => TriggerKind::MODBUS_SERVER.name,
-            Self::ModbusClient(_) => TriggerKind::MODBUS_CLIENT.name,
+            Self::Call {} | Self::Timer { .. } => None,
+            Self::ModbusServer(server) => server.part_id,
+            Self::PlcClient(client) => client.part_id,
         }
     }
 
     pub(super) fn validate(&self) -> Result<(), InvalidStation> {
-        let (base, timeout) = match self {
+        let (base, timeout, last) = match self {
             Self::Call {} => return Ok(()),
             Self::Timer { interval } => {
                 return check_time("trigger.interval", *interval, 10 * MILLISECOND, 24 * 60 * MINUTE);
@@ -93,17 +159,21 @@ impl TriggerConfig {
                         "must list the IP addresses of 1 to {ALLOWED_MAX} hosts, since Modbus has no login"
                     ),
                 )?;
-                (*base, *timeout)
+                (*base, *timeout, u16::MAX)
             }
-            Self::ModbusClient(ModbusClientConfig { address, base, poll, timeout, .. }) => {
-                let problem = "must be a host and a port, such as \"10.0.0.9:502\"";
-                check(is_host_and_port(address), "trigger.address", problem)?;
-                check_time("trigger.poll", *poll, MILLISECOND, 1000 * MILLISECOND)?;
-                (*base, *timeout)
+            Self::PlcClient(client) => {
+                client.validate()?;
+                // A data block has at most 64 KiB.
+                let last = if let Protocol::S7 { .. } = client.protocol { u16::MAX / 2 } else { u16::MAX };
+                (client.base, client.timeout, last)
             }
         };
-        let base_max = u16::MAX - (REGISTERS - 1);
-        let problem = format!("must be at most {base_max}, since the map has {REGISTERS} registers");
+        let is_length = |id: PartIdConfig| (1..=PART_ID_CHARS_MAX).contains(&id.length.into());
+        let problem = format!("must be at most {PART_ID_CHARS_MAX} characters");
+        check(self.part_id().is_none_or(is_length), "trigger.part_id_length", problem)?;
+        let registers = map_length(self.part_id());
+        let base_max = last - (registers - 1);
+        let problem = format!("must be at most {base_max}, since the map has {registers} registers");
         check(base <= base_max, "trigger.base", problem)?;
         check_time("trigger.timeout", timeout, 10 * MILLISECOND, MINUTE)
     }
@@ -117,12 +187,71 @@ impl ModbusServerConfig {
     }
 }
 
-impl ModbusClientConfig {
-    pub(super) fn shares_registers(&self, other: &Self) -> bool {
-        self.address.eq_ignore_ascii_case(&other.address)
-            && self.unit == other.unit
-            && self.base.abs_diff(other.base) < REGISTERS
+impl PlcClientConfig {
+    /// The address, with the protocol's port if it has none.
+    pub(crate) fn socket_address(&self) -> String {
+        let address = &self.address;
+        match self.protocol {
+            Protocol::EtherNetIp { .. } if !is_host_and_port(address) => format!("{address}:44818"),
+            Protocol::S7 { .. } if !is_host_and_port(address) => format!("{address}:102"),
+            Protocol::Modbus { .. } | Protocol::EtherNetIp { .. } | Protocol::S7 { .. } => address.clone(),
+        }
     }
+
+    pub(super) fn shares_registers(&self, other: &Self) -> bool {
+        use Protocol::{EtherNetIp, Modbus, S7};
+        let shares_memory = match (&self.protocol, &other.protocol) {
+            (Modbus { unit, .. }, Modbus { unit: theirs, .. }) => unit == theirs,
+            (EtherNetIp { tag, slot }, EtherNetIp { tag: theirs, slot: their_slot }) => {
+                tag.eq_ignore_ascii_case(theirs) && slot == their_slot
+            }
+            // Slots 0 and 1 are the same CPU.
+            (S7 { db, rack, slot }, S7 { db: theirs, rack: their_rack, slot: their_slot }) => {
+                (db, rack, slot.max(&1)) == (theirs, their_rack, their_slot.max(&1))
+            }
+            _ => false,
+        };
+        let first = if self.base <= other.base { self } else { other };
+        shares_memory
+            && self.socket_address().eq_ignore_ascii_case(&other.socket_address())
+            && self.base.abs_diff(other.base) < map_length(first.part_id)
+    }
+
+    fn validate(&self) -> Result<(), InvalidStation> {
+        let problem = match &self.protocol {
+            Protocol::Modbus { .. } => "must be a host and a port, such as \"10.0.0.9:502\"",
+            Protocol::EtherNetIp { .. } | Protocol::S7 { .. } => {
+                "must be a host, such as \"10.0.0.9\", and may have a port"
+            }
+        };
+        check(is_host_and_port(&self.socket_address()), "trigger.address", problem)?;
+        match &self.protocol {
+            Protocol::Modbus { .. } => {}
+            Protocol::EtherNetIp { tag, .. } => {
+                let problem =
+                    "must be an array's name without an index, such as \"Line\" or \"Program:Main.Line\"";
+                check(is_tag(tag), "trigger.tag", problem)?;
+            }
+            &Protocol::S7 { db, rack, slot } => {
+                check(db > 0, "trigger.db", "must be a data block's number, from 1")?;
+                check(rack < 8, "trigger.rack", "must be from 0 to 7")?;
+                check(slot < 32, "trigger.slot", "must be from 0 to 31")?;
+            }
+        }
+        check_time("trigger.poll", self.poll, MILLISECOND, 1000 * MILLISECOND)
+    }
+}
+
+fn map_length(part_id: Option<PartIdConfig>) -> u16 {
+    RegisterMap { part_id, ..RegisterMap::default() }.length()
+}
+
+fn is_tag(tag: &str) -> bool {
+    let is_name = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
+    };
+    tag.len() <= TAG_BYTES_MAX && tag.split('.').all(is_name)
 }
 
 fn is_host_and_port(address: &str) -> bool {

@@ -16,5 +16,6 @@ mod targets;
 #[test]
 fn fuzz_targets_pass_their_seeds_and_the_neighbours() {
     stable::try_all("modbus", 3_000, targets::modbus);
+    stable::try_all("plc", 3_000, targets::plc);
     stable::try_all("camera", 3_000, targets::camera);
 }

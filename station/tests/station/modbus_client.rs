@@ -8,7 +8,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use lineside_station::{ErrorCode, ModbusClientConfig, Outcome, RegisterTable, TriggerConfig};
+use lineside_station::{ErrorCode, Outcome, PlcClientConfig, Protocol, RegisterTable, TriggerConfig};
 
 use crate::harness::{PASS, PATIENCE, TestStation, eventually};
 
@@ -27,15 +27,15 @@ struct Plc {
 async fn start(deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let client = ModbusClientConfig {
+    let client = PlcClientConfig {
         address,
-        unit: UNIT,
+        protocol: Protocol::Modbus { unit: UNIT, read_from: RegisterTable::Holding },
         base: BASE.into(),
-        read_from: RegisterTable::Holding,
+        part_id: None,
         poll: Duration::from_millis(2),
         timeout,
     };
-    let test = TestStation::start(TriggerConfig::ModbusClient(client), deadline).await;
+    let test = TestStation::start(TriggerConfig::PlcClient(client), deadline).await;
     let stream = listener.accept().await.unwrap().0;
     (test, Plc { listener, stream, own: [0; 3], writes: Vec::new() })
 }

@@ -17,7 +17,7 @@ const BASE: u16 = 100;
 
 async fn start(listen: &str, allow: &str, timeout: Duration) -> TestStation {
     let (listen, allow) = (listen.parse().unwrap(), vec![allow.parse().unwrap()]);
-    let server = ModbusServerConfig { listen, allow, base: BASE, timeout };
+    let server = ModbusServerConfig { listen, allow, base: BASE, part_id: None, timeout };
     TestStation::start(TriggerConfig::ModbusServer(server), PATIENCE).await
 }
 
@@ -72,7 +72,7 @@ async fn plc_runs_the_handshake() {
     assert_eq!(plc.read().await, [1, 0, 0, 0, 0, 0]);
 
     eventually(async || plc.0.read_holding_registers(BASE + 16, 1).await.unwrap().unwrap()[0] > 0).await;
-    assert_eq!(test.handle.trigger(None).await.unwrap_err(), TriggerError::PlcOnly);
+    assert_eq!(test.handle.trigger(None, None).await.unwrap_err(), TriggerError::PlcOnly);
     assert_eq!(test.handle.status().problems, [""; 0]);
 }
 

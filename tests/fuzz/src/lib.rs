@@ -19,7 +19,7 @@ pub use mesh::serve;
 pub use node::{gguf, model, pipeline, table, tool_calls};
 pub use prediction::prediction;
 pub use records::records;
-pub use station::{camera, modbus};
+pub use station::{camera, modbus, plc};
 pub use wire::{frame, message};
 
 /// OpenAI's protocol: an upstream's response, or a request for a generation.

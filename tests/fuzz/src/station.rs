@@ -9,6 +9,12 @@ pub fn modbus(bytes: &[u8]) {
     lineside_station::fuzz_requests(bytes);
 }
 
+/// A PLC's responses, as EtherNet/IP and as S7.
+pub fn plc(bytes: &[u8]) {
+    lineside_station::fuzz_ethernet_ip(bytes);
+    lineside_station::fuzz_s7(bytes);
+}
+
 /// A camera's stream of images, or ffmpeg's log. The first byte chooses the size of the chunks in which the rest arrives.
 pub fn camera(bytes: &[u8]) {
     lineside_station_camera::fuzz_log(bytes);

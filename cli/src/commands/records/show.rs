@@ -100,6 +100,7 @@ fn details(record: &Record) -> String {
         ("member", Some(record.member.clone())),
         ("station", record.station.clone()),
         ("part", record.part.clone()),
+        ("recipe", record.recipe.map(|recipe| recipe.to_string())),
         ("model", Some(format!("{}{version}", record.model))),
         ("verdict", Some(record.verdict.to_string())),
         (

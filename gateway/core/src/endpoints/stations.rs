@@ -5,7 +5,7 @@ use crate::admission::auth::Permission;
 
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Stations, "stations", "Stations", "listStations", &["/v1/stations"])
-        .says("List stations", "Those of the whole cluster whose model the caller may use.")
+        .says("List stations", "Those of the whole cluster whose models the caller may use.")
         .needs(Permission::Statistics)
         .gives(&[(JSON, "Stations")])
         .refuses(&[503]),

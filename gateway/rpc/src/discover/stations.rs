@@ -12,6 +12,7 @@ pub fn station_schemas() -> Value {
     let texts = |about: &str| json!({"type": "array", "items": {"type": "string"}, "description": about});
     json!({
         "PartNumber": {"type": ["string", "integer"], "description": "Returned with the result; 1 to 128 bytes."},
+        "Recipe": {"type": "integer", "minimum": 0, "maximum": 65_535, "description": "One of the station's recipes."},
         "Stations": {
             "type": "object",
             "required": ["stations", "unreachable"],
@@ -26,7 +27,8 @@ pub fn station_schemas() -> Value {
             "properties": {
                 "name": of("string", "The station's name."),
                 "member": of("string", "The member that runs it."),
-                "model": of("string", "Its model or pipeline."),
+                "model": of("string", "Its model or pipeline, or that of its first recipe."),
+                "recipes": of("object", "The model or pipeline of each recipe, by its number."),
                 "running": of("boolean", "Whether that member reports it as running."),
                 "trigger": of("string", TriggerKind::NAMES),
                 "state": of("string", "idle, acquiring, inferring or stopped."),
@@ -34,10 +36,11 @@ pub fn station_schemas() -> Value {
                 "last": or_null("object", "The last result, without its prediction."),
                 "camera": of("object", "The camera's health, for callers that may see the cluster."),
                 "plc": or_null("object", "The connection to the PLC, for callers that may see the cluster."),
+                "signals": or_null("object", "The PLC's signals and their last changes, for the same callers."),
                 "problems": texts("What is wrong now."),
                 "warnings": texts("What should be changed though it works."),
-                "image_check": or_null("boolean", "Whether its model has an image check."),
-                "missed_defects_unknown": of("boolean", "Whether its model was taught without bad images."),
+                "image_check": or_null("boolean", "Whether each of its models has an image check."),
+                "missed_defects_unknown": of("boolean", "Whether one of its models was taught without bad images."),
             },
         },
         "Inspection": {
@@ -47,11 +50,12 @@ pub fn station_schemas() -> Value {
                 "station": of("string", "The station's name."),
                 "number": of("integer", "Counts the station's triggers."),
                 "part": or_null("string", "The trigger's part."),
+                "recipe": or_null("integer", "The trigger's recipe."),
                 "time_ms": of("integer", "The time of the trigger, in milliseconds since 1970."),
                 "result": {"type": "string", "enum": ["OK", "NOK", "error"], "description": "Only OK passes a part."},
                 "error": or_null("object", "The code, name and message of an error."),
                 "score": or_null("number", "The prediction's score."),
-                "model": of("string", "The station's model."),
+                "model": of("string", "The station's model, or the recipe's. Empty for an unknown recipe."),
                 "model_version": or_null("string", "The version that ran."),
                 "prediction": or_null("object", "As returned by /predict."),
                 "image_wait_ms": or_null("number", "From the trigger to the image."),

@@ -345,6 +345,7 @@ const TABLE: &[Row] = &[
         &[
             needed("station", "Text", "The station's name."),
             optional("part", "PartNumber", "Returned in the result."),
+            optional("recipe", "Recipe", "Chooses the model of a station that has recipes."),
         ],
         "Inspection",
         "Has a station inspect a part, and returns the result. It is never retried.",

@@ -9,7 +9,7 @@ pub(super) fn schemas() -> Value {
     let mut all = discover::station_schemas();
     all["Trigger"] = json!({
         "type": "object",
-        "properties": {"part": named("PartNumber")},
+        "properties": {"part": named("PartNumber"), "recipe": named("Recipe")},
         "additionalProperties": false,
         "examples": [{"part": "4711"}],
     });

@@ -42,6 +42,11 @@ fn every_kind_of_trigger_is_shown_as_it_is_read() {
         ("timer", "interval = '2s'"),
         ("modbus-server", "listen = '10.0.0.5:502'\nallow = ['10.0.0.9']\nbase = 100\ntimeout = '3s'"),
         ("modbus-client", "address = 'plc:502'\nunit = 7\nbase = 9\npoll = '20ms'\ntimeout = '2s'"),
+        (
+            "ethernet-ip",
+            "address = 'plc'\ntag = 'Line'\nslot = 2\npart_id_length = 9\npart_id_byte_order = 'big-endian'",
+        ),
+        ("s7", "address = 'plc'\ndb = 7\nrack = 1\nslot = 2\nbase = 4"),
     ] {
         let loaded = read(&with_camera(&format!("[stations.trigger]\nkind = '{kind}'\n{keys}"))).unwrap();
         assert_eq!(loaded.config.stations[0].trigger.kind(), kind);
@@ -50,6 +55,17 @@ fn every_kind_of_trigger_is_shown_as_it_is_read() {
         assert_eq!(read(&shown).unwrap().config.stations, loaded.config.stations);
     }
     assert_eq!(read(&with_camera("")).unwrap().config.stations[0].trigger, TriggerConfig::Call {});
+}
+
+#[test]
+fn recipes_and_a_genicam_camera_are_shown_and_pushed_as_they_are_read() {
+    let text = STATION.replace("model = 'part'", "camera = 'genicam://Basler-7'")
+        + "camera_exposure = '500us'\ncamera_gain = 3\ncamera_region = [8, 4, 640, 480]\n\
+           camera_features = ['Gamma=0.8', 'ReverseX=true']\n[stations.recipes]\n1 = 'caps'\n20 = 'lids'";
+    let loaded = read(&text).unwrap();
+    assert_eq!(loaded.config.stations[0].models(), ["caps", "lids"]);
+    assert_eq!(read(&show_text(&loaded, Style::Plain)).unwrap().config.stations, loaded.config.stations);
+    assert_eq!(pushed("", &text).unwrap().stations, loaded.config.stations);
 }
 
 #[test]
@@ -63,6 +79,18 @@ fn a_mistake_names_its_key() {
         (with_camera("trigger = { interval = '1s' }"), "interval has no effect"),
         (with_camera("trigger = { kind = 'modbus-server', listen = '10.0.0.5:502' }"), "allow is missing"),
         (format!("{STATION}camera_command = 'grab --fast'"), "a list of a program"),
+        (with_camera("").replace("model = 'part'", ""), "`model` is missing"),
+        (with_camera("recipes = { 1 = 'a', 01 = 'b' }"), "stations.recipes"),
+        (with_camera("recipes = { red = 'a' }"), "stations.recipes"),
+        (with_camera("camera_region = [0, 0, 9.5, 9]"), "stations.camera_region"),
+        (with_camera("trigger = { kind = 's7', address = 'plc' }"), "db is missing"),
+        (with_camera("trigger = { kind = 's7', address = 'plc', db = 1, tag = 'A' }"), "tag has no effect"),
+        (
+            with_camera(
+                "trigger = { kind = 's7', address = 'plc', db = 1, part_id_byte_order = 'big-endian' }",
+            ),
+            "part_id_length",
+        ),
         (with_camera("").repeat(2), "name"),
     ] {
         let told = told(read(&text));

@@ -12,7 +12,9 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use lineside_certs::roles;
-use lineside_gateway::stations::{StationBackend, StationList, TriggerParams, unknown_station};
+use lineside_gateway::stations::{
+    StationBackend, StationList, TriggerParams, station_models, unknown_station,
+};
 use lineside_member_config::Config;
 use lineside_member_control::cluster::{fan_out, local_member::LocalMember, state::ClusterState};
 use lineside_mesh::{CallFailure, Destination, Incoming, Mesh, Outbound, Served};
@@ -53,7 +55,7 @@ pub struct Directory {
 pub(super) struct LocalStation {
     pub(super) handle: StationHandle,
     pub(super) tally: Arc<Tally>,
-    pub(super) model_problem: Option<String>,
+    pub(super) model_problems: Vec<String>,
     pub(super) has_image_check: Option<bool>,
     pub(super) missed_defects_unknown: bool,
 }
@@ -68,7 +70,7 @@ struct Forward {
 impl LocalStation {
     pub(super) fn status(&self) -> Status {
         let mut status = self.handle.status();
-        status.problems.extend(self.model_problem.clone());
+        status.problems.extend(self.model_problems.iter().cloned());
         status.image_check = self.has_image_check;
         status.missed_defects_unknown = self.missed_defects_unknown;
         status
@@ -170,23 +172,26 @@ impl Directory {
                 }
                 Ok(_) => problems::not_configured(station),
             };
-            let StationConfig { name, member, model, trigger, .. } = station;
-            let fields = json!({"name": name, "member": member, "model": model, "trigger": trigger.kind(), "problems": [problem]});
+            let StationConfig { name, member, recipes, trigger, .. } = station;
+            let fields = json!({"name": name, "member": member, "model": station.first_model(), "recipes": recipes, "trigger": trigger.kind(), "problems": [problem]});
             list.stations.push(row(fields, false));
         }
         list.stations.sort_by_cached_key(|row| text(row, "name").to_owned());
         list
     }
 
-    async fn trigger_here(&self, TriggerParams { station, part }: TriggerParams) -> Result<Value, Fault> {
+    async fn trigger_here(
+        &self,
+        TriggerParams { station, part, recipe }: TriggerParams,
+    ) -> Result<Value, Fault> {
         let handle = self.stations().get(&station).map(|local| local.handle.clone());
         let handle = handle.ok_or_else(|| {
             not_running(&station, &format!("{} is starting, or has other settings", self.local.state().name))
         })?;
-        let inspection = handle.trigger(part.map(String::from)).await.map_err(|error| {
+        let inspection = handle.trigger(part.map(String::from), recipe).await.map_err(|error| {
             let code = match error {
                 TriggerError::Busy => FaultCode::Busy,
-                TriggerError::PlcOnly => FaultCode::InvalidRequest,
+                TriggerError::PlcOnly | TriggerError::CameraOnly => FaultCode::InvalidRequest,
                 TriggerError::InvalidPart => FaultCode::InvalidParams,
                 TriggerError::Stopped => FaultCode::Unreachable,
             };
@@ -222,7 +227,7 @@ impl Directory {
         }
     }
 
-    /// Finds the member of a station whose model is `in_scope`.
+    /// Finds the member of a station whose models are all `in_scope`.
     async fn locate(
         &self,
         name: &str,
@@ -230,7 +235,7 @@ impl Directory {
     ) -> Result<Destination, Fault> {
         let (config, roster) = (self.config(), self.cluster_state.roster());
         if let Some(station) = config.stations.iter().find(|station| station.name == name) {
-            if !in_scope(&station.model) {
+            if !station.models().into_iter().all(in_scope) {
                 return Err(unknown_station(name));
             }
             let row = place(&station.member, roster.rows()).map_err(|why| not_running(name, &why))?;
@@ -243,7 +248,7 @@ impl Directory {
         let mut silent = None;
         while let Some((rows, other)) = asked.next().await {
             match rows.as_deref().map(|rows| find(rows, name)) {
-                Some(Some(row)) if in_scope(text(row, "model")) => return Ok(other.to),
+                Some(Some(row)) if station_models(row).all(in_scope) => return Ok(other.to),
                 Some(_) => {}
                 None => silent = Some(format!("{} may run it, and does not respond", other.name)),
             }

@@ -100,7 +100,7 @@ impl Driver {
                 cluster_state: Arc::clone(&self.directory.cluster_state),
                 config: Arc::new(config.clone()),
             };
-            let quality = gateway.shared().metrics.quality.station(&config.name, &config.model);
+            let quality = gateway.shared().metrics.quality.station(&config.name, &config.models());
             let tally = Arc::new(Tally::new(quality));
             // Its first part must find the store open.
             recorder.apply().await;
@@ -113,13 +113,13 @@ impl Driver {
             let local = LocalStation {
                 handle: station.handle(),
                 tally,
-                model_problem: None,
+                model_problems: Vec::new(),
                 has_image_check: None,
                 missed_defects_unknown: false,
             };
             self.directory.stations().insert(config.name.clone(), local);
             running.insert(config.name.clone(), (config.clone(), station));
-            tracing::info!(station = config.name, model = config.model, "a station started");
+            tracing::info!(station = config.name, model = config.models().join(", "), "a station started");
         }
     }
 
@@ -132,9 +132,12 @@ impl Driver {
             let found =
                 match (directory.stations().get_mut(&station.name), place(&station.member, roster.rows())) {
                     (Some(local), _) => {
-                        let has_route =
-                            gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(&station.model));
-                        local.model_problem = problems::of_model(station, roster.models(), has_route);
+                        let problem = |name| {
+                            let has_route =
+                                gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
+                            problems::of_model(station, name, roster.models(), has_route)
+                        };
+                        local.model_problems = station.models().into_iter().filter_map(problem).collect();
                         local.has_image_check = problems::has_image_check(station, roster.models());
                         local.missed_defects_unknown =
                             problems::missed_defects_unknown(station, roster.models());

@@ -24,7 +24,7 @@ impl Inspector for GatewayInspector {
             let (version, prediction) =
                 gateway.inspect(&station, &model, image, deadline).await.map_err(classify)?;
             let version = version.to_string();
-            if problems::is_inverted(&config, cluster_state.roster().models(), &version) {
+            if problems::is_inverted(&config, &model, cluster_state.roster().models(), &version) {
                 let why = format!(
                     "the model {model} says {} of a bad part: correct `pass` and `fail`",
                     config.pass

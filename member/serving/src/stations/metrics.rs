@@ -41,7 +41,7 @@ impl Tally {
 
 impl Observer for Tally {
     fn observe(&self, inspection: &Inspection) {
-        self.quality.observe(quality::part(inspection), Instant::now());
+        self.quality.observe(&inspection.model, quality::part(inspection), Instant::now());
         self.durations.observe(inspection.total.as_secs_f64());
         if let Some(count) = inspection.error.as_ref().and_then(|error| self.errors.get(error.name)) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -12,7 +12,7 @@ pub(super) fn diagnostic(station: &StationConfig, problem: &str) -> Diagnostic {
     Diagnostic {
         severity: Severity::Problem,
         about: subject::STATIONS.to_owned(),
-        model: station.model.parse().ok(),
+        model: station.first_model().parse().ok(),
         message: format!("station {}: {problem}", station.name).chars().take(MESSAGE_CHARS_MAX).collect(),
     }
 }
@@ -30,11 +30,16 @@ pub(super) fn not_configured(station: &StationConfig) -> String {
     )
 }
 
-/// Finds what keeps the cluster's `models` from giving a station verdicts, before a part shows it.
-pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route: bool) -> Option<String> {
-    let StationConfig { model: name, pass, fail, .. } = station;
+/// Finds what keeps the model `name` from giving a station verdicts, before a part shows it.
+pub(super) fn of_model(
+    station: &StationConfig,
+    name: &str,
+    models: &[ModelInfo],
+    has_route: bool,
+) -> Option<String> {
+    let StationConfig { pass, fail, .. } = station;
     let versions = || models.iter().filter(|model| model.name.as_str() == name);
-    let Some(model) = ready(station, models) else {
+    let Some(model) = ready(name, models) else {
         let loads_on_demand =
             versions().filter_map(|model| model.engine.as_ref()).any(|engine| engine.on_demand);
         return (!has_route && !loads_on_demand)
@@ -55,27 +60,30 @@ pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route:
     }
 }
 
-/// Whether the station's model has an image check; `None` while no node serves it.
+/// Whether each of the station's models has an image check; `None` while no node serves any.
 pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> Option<bool> {
-    ready(station, models).map(|model| model.image_limits().is_some())
+    station
+        .models()
+        .into_iter()
+        .filter_map(|name| ready(name, models))
+        .map(|model| model.image_limits().is_some())
+        .min()
 }
 
-/// Whether the station's model was taught without bad images.
+/// Whether one of the station's models was taught without bad images.
 pub(super) fn missed_defects_unknown(station: &StationConfig, models: &[ModelInfo]) -> bool {
-    ready(station, models).is_some_and(ModelInfo::missed_defects_unknown)
+    station.models().into_iter().filter_map(|name| ready(name, models)).any(ModelInfo::missed_defects_unknown)
 }
 
-fn ready<'a>(station: &StationConfig, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
-    let is_ready =
-        |model: &&ModelInfo| model.name.as_str() == station.model && model.state == ModelState::Ready;
+fn ready<'a>(name: &str, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
+    let is_ready = |model: &&ModelInfo| model.name.as_str() == name && model.state == ModelState::Ready;
     models.iter().filter(is_ready).max_by_key(|model| model.version)
 }
 
-/// Whether this `version` of the station's model calls a bad part what the station takes for a good one.
-pub(super) fn is_inverted(station: &StationConfig, models: &[ModelInfo], version: &str) -> bool {
-    let ran = models
-        .iter()
-        .filter(|model| model.name.as_str() == station.model && model.version.to_string() == version);
+/// Whether this `version` of the model `name` calls a bad part what the station takes for a good one.
+pub(super) fn is_inverted(station: &StationConfig, name: &str, models: &[ModelInfo], version: &str) -> bool {
+    let ran =
+        models.iter().filter(|model| model.name.as_str() == name && model.version.to_string() == version);
     ran.filter_map(verdicts).any(|words| words.get(1) == Some(&station.pass))
 }
 
@@ -111,16 +119,16 @@ mod tests {
         let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
         let swapped = [judging(&["NOK", "OK"])];
         let version = swapped[0].version.to_string();
-        assert!(is_inverted(&station, &swapped, &version));
-        assert!(!is_inverted(&station, &swapped, "99"));
-        assert!(!is_inverted(&station, &[judging(&["OK", "NOK"])], &version));
+        assert!(is_inverted(&station, "part", &swapped, &version));
+        assert!(!is_inverted(&station, "part", &swapped, "99"));
+        assert!(!is_inverted(&station, "part", &[judging(&["OK", "NOK"])], &version));
     }
 
     #[test]
     fn a_model_that_cannot_give_the_stations_verdicts_is_a_problem() {
         let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
-        assert_eq!(of_model(&station, &[judging(&["OK", "NOK"])], false), None);
-        assert_eq!(of_model(&station, &[], true), None);
+        assert_eq!(of_model(&station, "part", &[judging(&["OK", "NOK"])], false), None);
+        assert_eq!(of_model(&station, "part", &[], true), None);
         for (model, words) in [
             (testing::model("other", ModelState::Ready), "no node serves"),
             (testing::model("part", ModelState::Ready), "takes no images"),
@@ -128,7 +136,7 @@ mod tests {
             (judging(&["NOK", "OK"]), "says NOK or OK"),
             (judging(&["good", "bad"]), "says good or bad"),
         ] {
-            assert!(of_model(&station, &[model], false).unwrap().contains(words), "{words}");
+            assert!(of_model(&station, "part", &[model], false).unwrap().contains(words), "{words}");
         }
     }
 }

@@ -92,10 +92,10 @@ fn accepting_everything_ends_a_warning_without_another_part() {
 #[test]
 fn silent_station_warns_unless_that_is_off_or_the_station_is_gone() {
     let mut gateway = TestGateway::new();
-    let press = gateway.quality.station("press", "weld");
+    let press = gateway.quality.station("press", &["weld"]);
     for _ in 0..30 {
         gateway.now += SECOND;
-        press.observe(part(Verdict::Error), gateway.now);
+        press.observe("weld", part(Verdict::Error), gateway.now);
     }
     gateway.now += 180 * SECOND;
     let text =
@@ -110,11 +110,11 @@ fn silent_station_warns_unless_that_is_off_or_the_station_is_gone() {
 #[test]
 fn model_total_includes_its_stations_and_forgets_after_an_hour() {
     let TestGateway { quality, now, .. } = TestGateway::new();
-    let press = quality.station("press", "weld");
+    let press = quality.station("press", &["weld"]);
     quality.observe("weld", part(Verdict::Nok), now);
     quality.observe("no-verdicts", part(Verdict::Error), now);
-    press.observe(part(Verdict::Nok), now);
-    press.observe(part(Verdict::Unsure), now + 60 * SECOND);
+    press.observe("weld", part(Verdict::Nok), now);
+    press.observe("weld", part(Verdict::Unsure), now + 60 * SECOND);
     let [total, station] = &quality.recent(now + 60 * SECOND)[..] else { panic!("two rows") };
     assert_eq!((&total.nok[58..], &total.unsure[58..], &total.station), (&[2, 0][..], &[0, 1][..], &None));
     assert_eq!((&station.nok[58..], station.station.as_deref()), (&[1, 0][..], Some("press")));
@@ -155,9 +155,9 @@ fn scores_are_cumulative_buckets_and_labels_are_bounded() {
 fn a_nok_warning_survives_a_restart_unless_the_line_stood_still_for_long() {
     let mut before = TestGateway::new();
     before.now += 7200 * SECOND;
-    let station = before.quality.station("press", "weld");
+    let station = before.quality.station("press", &["weld"]);
     for is_nok in every(50, 1000).chain(every(3, 300)) {
-        station.observe(part(if is_nok { Verdict::Nok } else { Verdict::Ok }), before.now);
+        station.observe("weld", part(if is_nok { Verdict::Nok } else { Verdict::Ok }), before.now);
     }
     before.send(every(50, 1000).chain(every(3, 300)));
     let is_about_nok = |warning: &String| warning.contains("NOK");
@@ -166,9 +166,22 @@ fn a_nok_warning_survives_a_restart_unless_the_line_stood_still_for_long() {
     for (off_s, expected) in [(60, 2), (3600, 0)] {
         let mut after = TestGateway { now: before.now, ..TestGateway::new() };
         after.quality.restore(before.quality.baselines(before.now), off_s * SECOND, after.now);
-        let _station = after.quality.station("press", "weld");
+        let _station = after.quality.station("press", &["weld"]);
         assert_eq!(warnings(&after), expected);
         // The baseline stays in any case, so the bad run is not taken as usual.
         assert!(after.send(every(3, 3000)).last().unwrap().iter().any(is_about_nok));
+    }
+}
+
+#[test]
+fn a_change_of_product_is_neither_a_silence_nor_a_rise_of_bad_parts() {
+    let mut gateway = TestGateway::new();
+    let press = gateway.quality.station("press", &["caps", "lids"]);
+    for (model, bad_one_in) in [("caps", 100), ("lids", 3)] {
+        for is_nok in every(bad_one_in, 2000) {
+            gateway.now += SECOND;
+            press.observe(model, part(if is_nok { Verdict::Nok } else { Verdict::Ok }), gateway.now);
+        }
+        assert_eq!(gateway.warnings(), [""; 0]);
     }
 }

@@ -29,21 +29,21 @@ fn run(parts: &[Part]) -> Vec<(usize, Option<usize>)> {
     }
     events.sort_unstable();
     let mut station = TestStation::new();
-    let timing = Timing { camera_delay: Duration::ZERO, deadline: ms(DEADLINE_MS), is_per_part: true };
+    let timing = Timing { camera_delay: Duration::ZERO, deadline: ms(DEADLINE_MS), mode: Mode::PerPart };
     let start = station.now;
     station.machine = Machine::new(timing, start);
     let mut results = Vec::new();
     let mut collect = |outputs: Vec<Output>, shown: Option<usize>| {
         for output in outputs {
             if let Output::Finished(Finished { part, outcome, .. }) = output {
-                results.push((usize::from(part.unwrap()), shown.filter(|_| outcome == Outcome::Ok)));
+                results.push((usize::from(part.unwrap().number), shown.filter(|_| outcome == Outcome::Ok)));
             }
         }
     };
     for (time, is_image, index) in events {
         station.now = start + ms(time.cast_unsigned());
         let outputs = if is_image {
-            station.handle(Input::PartImage { arrived: station.now })
+            station.handle(Input::PartImage { arrived: station.now, lost: 0 })
         } else {
             [station.plc(false, false, 0), station.plc(true, false, index as u16)].concat()
         };

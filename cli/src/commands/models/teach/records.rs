@@ -63,7 +63,8 @@ impl Recorded<'_> {
     /// Adds the newest records that match, and returns how many they are.
     async fn add(&self, filter: Filter, limit: usize, inputs: &mut Inputs) -> Result<usize, Failure> {
         let mut pages = self.source.search(filter, limit);
-        let (records, mut count) = (pages.all().await?, 0);
+        let (mut records, mut count) = (pages.all().await?, 0);
+        records.retain(|record| self.is_of_its_product(record));
         if !pages.unreachable().is_empty() {
             // A correction that is missing could leave a bad part among the good ones.
             let why = format!("{} could not be asked", output::first(&pages.unreachable()));
@@ -92,11 +93,15 @@ impl Recorded<'_> {
         Ok(count)
     }
 
+    /// Another recipe's parts look different, and would be taught as good ones.
+    fn is_of_its_product(&self, record: &Record) -> bool {
+        let name = self.name.as_str();
+        record.recipe.is_none() || record.model == name || steps(record).any(|step| step["model"] == name)
+    }
+
     /// Rejects a record whose image the model has seen only in crops.
     fn check_whole_image(&self, record: &Record) -> Result<(), Failure> {
-        let steps =
-            record.prediction.iter().filter_map(|prediction| prediction["steps"].as_array()).flatten();
-        if steps.into_iter().any(|step| step["model"] == self.name.as_str() && step["crops"].is_number()) {
+        if steps(record).any(|step| step["model"] == self.name.as_str() && step["crops"].is_number()) {
             let what = format!("the records of {} cannot teach {}", self.station, self.name);
             let why = format!("they have whole images, and the pipeline {} gives it crops", record.model);
             return Err(Failure::new(
@@ -144,6 +149,11 @@ impl Recorded<'_> {
         let Ok(id) = image.name.parse() else { return false };
         self.source.get(&id).await.is_ok_and(|record| record.correction.is_none())
     }
+}
+
+/// The steps of a pipeline's prediction.
+fn steps(record: &Record) -> impl Iterator<Item = &serde_json::Value> {
+    record.prediction.iter().filter_map(|prediction| prediction["steps"].as_array()).flatten()
 }
 
 fn label(record: &Record) -> Option<(Label, Origin)> {

@@ -20,13 +20,11 @@ use tokio::{
 use lineside_station_machine::{Input, PlcSignals};
 use tracing::Instrument;
 
-use super::{
-    Link,
-    frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation},
-};
+use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation};
 use crate::{
     config::ModbusServerConfig,
-    registers::{self, PLC_REGISTERS, PlcRegisters, REGISTERS, STATION_OFFSET},
+    plc::Link,
+    registers::{REGISTERS_MAX, Write},
 };
 
 /// Open connections. One more closes the one that was silent longest, which a pulled cable may have left behind.
@@ -44,7 +42,8 @@ const DEAD_AFTER: Duration = Duration::from_secs(20);
 /// Serves until it is dropped.
 pub(crate) async fn serve_plc(config: ModbusServerConfig, link: Link) {
     let listener = listen(config.listen, &link).await;
-    let server = Arc::new(Server { config, link, memory: Mutex::default() });
+    let server =
+        Arc::new(Server { config, link, memory: Mutex::new(Memory { registers: [0; _], plc: None }) });
     let mut tasks = JoinSet::new();
     let mut connections: Vec<Connection> = Vec::new();
     loop {
@@ -102,9 +101,9 @@ struct Connection {
     last_request: watch::Receiver<Instant>,
 }
 
-#[derive(Default)]
 struct Memory {
-    registers: PlcRegisters,
+    /// Only the PLC's are set.
+    registers: [u16; REGISTERS_MAX],
     /// The host that wrote the trigger last, and the time of its last request. `None` while the trigger is unknown.
     plc: Option<(IpAddr, Instant)>,
 }
@@ -181,7 +180,8 @@ impl Server {
     /// Returns the values that the request reads.
     async fn execute(&self, body: &[u8], peer: IpAddr) -> Result<Vec<u16>, Exception> {
         let Operation { write, read } = Operation::parse(body)?;
-        let read = read.map(|read| self.offsets(read, REGISTERS)).transpose()?;
+        let map = self.link.map;
+        let read = read.map(|read| self.offsets(&read, 0..map.length())).transpose()?;
         let mut memory = self.memory.lock().await;
         if let Some((plc, seen)) = &mut memory.plc
             && *plc == peer
@@ -189,27 +189,28 @@ impl Server {
             *seen = Instant::now();
         }
         if let Some((address, values)) = write {
-            let offsets = self.offsets(address..address + values.len(), PLC_REGISTERS)?;
+            let (addresses, [signals, part_id]) = (address..address + values.len(), map.plc_ranges());
+            let offsets = self.offsets(&addresses, signals).or_else(|_| self.offsets(&addresses, part_id))?;
             if offsets.start == 0 {
                 memory.plc = Some((peer, Instant::now()));
             }
             memory.registers[offsets].copy_from_slice(&values);
-            let signals = registers::decode(memory.registers);
+            let signals = map.decode(&memory.registers);
             // The register's initial 0 is not the PLC's word, so a first 1 after it is no edge.
             let signals = PlcSignals { trigger: memory.plc.and(signals.trigger), ..signals };
             // The response waits for this, so no read after a trigger sees the result of the part before.
             self.link.apply(Input::Signals(signals)).await.ok_or(Exception::ServerDeviceFailure)?;
         }
-        let mut map = [0; REGISTERS as usize];
-        map[..PLC_REGISTERS.into()].copy_from_slice(&memory.registers);
-        map[STATION_OFFSET.into()..].copy_from_slice(&registers::encode(&self.link.signals.borrow()));
-        Ok(read.map(|read| map[read].to_vec()).unwrap_or_default())
+        let (mut all, Write { offset, values }) = (memory.registers, map.encode(&self.link.signals.borrow()));
+        all[offset.into()..][..values.len()].copy_from_slice(&values);
+        Ok(read.map(|read| all[read].to_vec()).unwrap_or_default())
     }
 
-    /// The offsets of `addresses`, if all are among the first `count` registers of the map.
-    fn offsets(&self, addresses: Range<usize>, count: u16) -> Result<Range<usize>, Exception> {
+    /// The offsets of `addresses`, if all are `allowed`.
+    fn offsets(&self, addresses: &Range<usize>, allowed: Range<u16>) -> Result<Range<usize>, Exception> {
         let base = usize::from(self.config.base);
-        let is_mapped = base <= addresses.start && addresses.end <= base + usize::from(count);
+        let is_mapped = base + usize::from(allowed.start) <= addresses.start
+            && addresses.end <= base + usize::from(allowed.end);
         is_mapped.then(|| addresses.start - base..addresses.end - base).ok_or(Exception::IllegalDataAddress)
     }
 }

@@ -1,22 +1,27 @@
-//! Carries the handshake's signals over Modbus TCP, as the server or as the client.
+//! Carries the handshake's signals to and from a PLC: as a Modbus server, or as a client with one of three protocols.
 
 mod client;
-mod frame;
-mod server;
+mod ethernet_ip;
+mod modbus;
+mod protocol;
+mod s7;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
 use lineside_station_machine::{Input, StationSignals};
 
-use crate::{driver::Request, status::PlcStatus};
+use crate::{driver::Request, registers::RegisterMap, status::PlcStatus};
 
 pub(crate) use client::poll_plc;
-pub use frame::fuzz_requests;
-pub(crate) use server::serve_plc;
+pub use ethernet_ip::fuzz_responses as fuzz_ethernet_ip;
+pub use modbus::fuzz_requests;
+pub(crate) use modbus::serve_plc;
+pub use s7::fuzz_responses as fuzz_s7;
 
-/// A Modbus task's connection to the station's driver.
+/// A PLC task's connection to the station's driver.
 #[derive(Clone)]
 pub(crate) struct Link {
+    pub(crate) map: RegisterMap,
     pub(crate) requests: mpsc::Sender<Request>,
     pub(crate) signals: watch::Receiver<StationSignals>,
     pub(crate) status: watch::Sender<PlcStatus>,
