@@ -116,10 +116,15 @@ wasm *args="":
     cargo test --workspace --no-run --quiet
     tests/wasm/run {{args}}
 
-# Stations with pymodbus as the PLC and an RTSP stream, while a node is killed and the camera freezes. Arguments go to pytest.
+# Stations with three kinds of PLC and an RTSP stream, while a node is killed and the camera freezes. Arguments go to pytest.
 station *args="":
     cargo test --workspace --no-run --quiet
-    LINESIDE_STATION_TRIGGERS=2000 tests/station/run {{args}}
+    LINESIDE_STATION_TRIGGERS=2000 LINESIDE_STATION_PARTS=500 tests/station/run {{args}}
+
+# Stations with Aravis's fake GigE Vision camera, as an ordinary user in a network namespace. Arguments go to pytest.
+genicam *args="":
+    cargo test --workspace --no-run --quiet
+    LINESIDE_STATION_PARTS=500 tests/genicam/run {{args}}
 
 # `lineside records` and `models compare` on real members. Arguments go to pytest.
 records *args="":
@@ -183,7 +188,7 @@ fuzz-check: fuzz-lock
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60": fuzz-lock
-    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus camera records; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
+    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus plc camera records; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":
@@ -197,7 +202,7 @@ sample-models:
 # Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, station, jobs, copies, failover, upstreams, teach, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer
-    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "teach" { "tests/bench/peers/teach" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "teach" { "tests/bench/peers/teach" } else if what == "station" { "tests/bench/peers/station" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":

@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import quote
 from urllib.request import parse_http_list, parse_keqv_list
 
 from harness import ROOT, Process, free_port
@@ -21,6 +22,7 @@ FRAME_S = 0.02
 # The password has characters that a URL must encode. Every spelling of it begins with `SECRET`.
 USER, SECRET = "admin", "hunter2"
 PASSWORD = f"{SECRET}@#!"
+LOGIN = f"{USER}:{quote(PASSWORD)}@"
 
 
 class WebCamera(ThreadingHTTPServer):

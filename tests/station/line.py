@@ -1,11 +1,13 @@
 """Members that run stations, and the PLC beside them."""
 
 import asyncio
+import contextlib
 import json
 import os
 import threading
 import time
 from dataclasses import dataclass
+from pathlib import Path
 
 from harness import BINARY, TIMEOUT_S, Member, free_port
 from pymodbus.client import ModbusTcpClient
@@ -21,10 +23,11 @@ REGISTERS = 22
 RESULTS = [None, "OK", "NOK", "error"]
 
 
-def station(name, camera, trigger=None, **keys):
+def station(name, camera, trigger=None, recipes=None, **keys):
     """A `[[stations]]` table of the member `line`. `camera` is a URL, or the camera's keys."""
     camera = camera if isinstance(camera, dict) else {"url": camera}
-    keys = {"name": name, "member": "line", "model": "reader", "deadline": "10s", **keys}
+    models = {f"recipes.{number}": model for number, model in recipes.items()} if recipes else {"model": "reader"}
+    keys = {"name": name, "member": "line", **models, "deadline": "10s", **keys}
     keys |= {"camera" if key == "url" else f"camera_{key}": value for key, value in camera.items()}
     keys |= {f"trigger.{key}": value for key, value in (trigger or {}).items()}
     return "[[stations]]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
@@ -61,6 +64,33 @@ class Line(Member):
         """The first verdict of a station. A busy machine can stall a stream, which is an error and worth another trigger."""
         self.wait_for_camera(name)
         return self.wait_until(lambda: (result := self.trigger(name))["result"] != "error" and verdict(result))
+
+
+def join(line, name, models):
+    node = Member(line.data_dir.parent, name, role="node", models=models, binary=PROGRAM)
+    node.join_token = line.command("token", "create")["token"]
+    return node
+
+
+def serves(line, name):
+    rows = [row.get("member") or {} for row in line.rpc("cluster.members").get("members", []) if row["name"] == name]
+    return any(model["state"] == "READY" for row in rows for model in row.get("models", []))
+
+
+def children(member):
+    """The command lines of a member's child processes, by their directories in /proc."""
+    found = {}
+    for file in Path(f"/proc/{member.popen.pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            found |= {Path("/proc", pid): Path("/proc", pid, "cmdline").read_text() for pid in file.read_text().split()}
+    return found
+
+
+def has_ended(process):
+    try:
+        return not (process / "cmdline").read_text()
+    except OSError:
+        return True
 
 
 def verdict(result):

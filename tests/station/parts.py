@@ -14,6 +14,8 @@ from PIL import Image
 SIZE = 96
 # Scores from 0.501 to 0.999 tell so many parts apart.
 NUMBERS = 499
+# The second model's scores are higher by 1, so a score tells its recipe too.
+RECIPES = {1: "reader", 2: "other"}
 
 GRAPH = """
 <ir_version: 8, opset_import: ["" : 13]>
@@ -46,9 +48,10 @@ min_score = 0.5
 
 
 def write_model(repository):
-    (repository / "reader/1").mkdir(parents=True)
-    onnx.save(onnx.parser.parse_model(GRAPH), repository / "reader/1/model.onnx")
-    (repository / "reader/model.toml").write_text(SETTINGS)
+    for recipe, name in RECIPES.items():
+        (repository / name / "1").mkdir(parents=True)
+        onnx.save(onnx.parser.parse_model(GRAPH.replace("0.501", f"{recipe - 1}.501")), repository / name / "1/model.onnx")
+        (repository / name / "model.toml").write_text(SETTINGS)
     return repository
 
 
@@ -65,6 +68,9 @@ class Part:
     def verdict(self):
         """The result and the score in thousandths that only an image of this part gives."""
         return "NOK" if self.is_bad else "OK", 501 + self.number % NUMBERS
+
+    def verdict_by(self, recipe):
+        return self.verdict[0], self.verdict[1] + 1000 * (recipe - 1)
 
 
 class Scene:

@@ -2,10 +2,9 @@
 
 import json
 from pathlib import Path
-from urllib.parse import quote
 
 import pytest
-from cameras import PASSWORD, SECRET, USER
+from cameras import LOGIN, PASSWORD, SECRET, USER
 from harness import free_port, wait_until
 from line import (
     HEARTBEAT,
@@ -23,7 +22,6 @@ from line import (
 from parts import Part, Scene
 from pymodbus.exceptions import ConnectionException
 
-LOGIN = f"{USER}:{quote(PASSWORD)}@"
 PORT = free_port()
 
 # Writes the images of a folder in turn. It hangs when it finds the file `hang` there, and adds its process id to that name.

@@ -5,13 +5,12 @@ import os
 import random
 import signal
 import time
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 from cameras import MEDIAMTX, PASSWORD, SECRET, USER, Relay, Stream
-from harness import Member, free_port, wait_until
-from line import PROGRAM, Line, Plc, PlcServer, modbus_client, modbus_server, station
+from harness import free_port, wait_until
+from line import Line, Plc, PlcServer, children, has_ended, join, modbus_client, modbus_server, serves, station
 from parts import Part
 from records import Records, bits_shown
 
@@ -74,17 +73,6 @@ class Conveyor:
         self.wait_for_cameras()
 
 
-def join(line, name, models):
-    node = Member(line.data_dir.parent, name, role="node", models=models, binary=PROGRAM)
-    node.join_token = line.command("token", "create")["token"]
-    return node
-
-
-def serves(line, name):
-    rows = [row.get("member") or {} for row in line.rpc("cluster.members").get("members", []) if row["name"] == name]
-    return any(model["state"] == "READY" for row in rows for model in row.get("models", []))
-
-
 def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_freezes(stream, models, tmp_path):
     seed = random.randrange(2**32)
     print("seed", seed)
@@ -140,22 +128,6 @@ def assert_each_has_its_record(results, records, name):
         assert record["error"] if result.error else round(record["score"] * 1000) == score, (result, record)
         if word == "NOK":
             assert bits_shown(records.image(record)) == Part(result.part, is_bad=True).bits, record
-
-
-def children(member):
-    """The command lines of a member's child processes, by their directories in /proc."""
-    found = {}
-    for file in Path(f"/proc/{member.popen.pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):
-            found |= {Path("/proc", pid): Path("/proc", pid, "cmdline").read_text() for pid in file.read_text().split()}
-    return found
-
-
-def has_ended(process):
-    try:
-        return not (process / "cmdline").read_text()
-    except OSError:
-        return True
 
 
 def test_ffmpeg_shows_no_password_and_ends_when_its_member_is_killed(stream, models, tmp_path):

@@ -1,0 +1,163 @@
+"""What a station adds with each protocol of a PLC, and to a GigE camera's frame: `just bench station`."""
+
+import argparse
+import contextlib
+import json
+import multiprocessing
+import socket
+import struct
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from cameras import LOGIN, WebCamera
+from fake_camera import SENSOR_WIDTH, URL, FakeCamera
+from harness import free_port
+from line import PART, READY, RESULT, RESULT_PART, TRIGGER, Line, Plc, PlcServer, modbus_client, station
+from parts import Part, write_model
+from plcs import S7, Logix
+
+WARM_UP = 20
+POLL_MS = 10
+# Longer than a part takes, so that the PLC's program does not compete with the station for the PLC.
+PAUSE_S = 0.06
+# Above every counter, so that a part's number is found in the messages.
+FIRST_NUMBER = 20_000
+SENSOR = (2448, 2048)
+
+
+@dataclass(frozen=True)
+class Exchange:
+    """A request and its response, with their times in milliseconds."""
+
+    request: bytes
+    response: bytes
+    sent: float
+    answered: float
+
+
+def relay(listener: socket.socket, port: int, log: Connection) -> None:
+    """Times one connection. A station has one request under way, and loopback does not split so short a message."""
+    exchanges = []
+    with listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as plc:
+        while request := client.recv(4096):
+            sent = time.perf_counter()
+            plc.sendall(request)
+            response = plc.recv(4096)
+            exchanges.append(Exchange(request, response, sent * 1000, time.perf_counter() * 1000))
+            client.sendall(response)
+    log.send(exchanges)
+
+
+class ModbusProgram:
+    order = ">"
+
+    def __init__(self, plc: Any, port: int) -> None:
+        self.plc, self.port, self.read = plc, port, plc.read
+
+    def trigger(self) -> Any:
+        return modbus_client(self.port)
+
+    def write(self, at: int, *values: int) -> None:
+        self.plc.client.write_registers(at, list(values))
+
+
+@contextlib.contextmanager
+def modbus(_home: Path) -> Iterator[ModbusProgram]:
+    with PlcServer() as server, Plc(server.port) as plc:
+        yield ModbusProgram(plc, server.port)
+
+
+def added_ms(log: list[Exchange], order: str, number: int, total_ms: float, is_atomic: bool) -> tuple[float, float]:
+    """From the poll that was due to the result's request: the station's time outside the inspection, and the PLC's."""
+    edge = next(at for at, one in enumerate(log) if struct.pack(f"{order}3H", 1, 0, number) in one.response)
+    data = next(at for at in range(edge, len(log)) if struct.pack(f"{order}2H", number, 0) in log[at].request)
+    start, result = (edge, data) if is_atomic else (edge + 1, data + 1)
+    poll = next(one for one in reversed(log[:edge]) if len(one.request) == len(log[edge].request))
+    due = max(poll.sent + POLL_MS, log[edge - 1].answered)
+    judged = log[start].answered + total_ms
+    spans = [(min(due, log[edge].sent), log[start].answered), (judged, log[result].sent)]
+    peer = sum(max(0, min(one.answered, end) - max(one.sent, begin)) for begin, end in spans for one in log[edge:result])
+    return sum(end - begin for begin, end in spans) - peer, peer
+
+
+def show(name: str, values: Any) -> None:
+    median, p99, most = np.percentile(values, [50, 99, 100])
+    print(f"  {name:<22} p50 {median:6.2f} ms  p99 {p99:6.2f} ms  max {most:6.2f} ms", flush=True)
+
+
+def protocol(home: Path, models: Path, family: Callable[[Path], Any], parts: int) -> None:
+    def wait_for(condition: Callable[[list[int]], object]) -> list[int]:
+        for _ in range(1000):
+            time.sleep(PAUSE_S)
+            if condition(words := plc.read()):
+                return list(words)
+        raise TimeoutError(words)
+
+    ours, theirs = multiprocessing.Pipe()
+    with family(home) as plc, WebCamera() as web, socket.create_server(("127.0.0.1", port := free_port())) as listener:
+        multiprocessing.get_context("spawn").Process(target=relay, args=[listener, plc.port, theirs], daemon=True).start()
+        trigger = plc.trigger() | {"address": f"127.0.0.1:{port}", "poll": f"{POLL_MS}ms"}
+        totals = {}
+        with Line(home, [station("belt", web.url("snapshot", "belt", LOGIN), trigger, record=True)], models=models) as line:
+            line.wait_for_models(["reader"])
+            line.wait_for_camera("belt")
+            for number in range(FIRST_NUMBER, FIRST_NUMBER + WARM_UP + parts):
+                wait_for(lambda words: words[READY])
+                plc.write(PART, number)
+                plc.write(TRIGGER, 1)
+                words = wait_for(lambda words: words[RESULT])
+                assert (words[RESULT], words[RESULT_PART]) == (1, number), words
+                totals[number] = line.station("belt")["last"]["total_ms"]
+                plc.write(TRIGGER, 0, 1)
+                wait_for(lambda words: not words[RESULT])
+                plc.write(TRIGGER, 0, 0)
+        log = ours.recv()
+    times = [added_ms(log, plc.order, number, total, family is modbus) for number, total in totals.items()][WARM_UP:]
+    print(f"{parts} triggers with kind = {trigger['kind']}")
+    show("added", [added for added, _ in times])
+    show("the PLC's responses", [peer for _, peer in times])
+
+
+def handover(home: Path, models: Path, parts: int) -> None:
+    """From Aravis's complete frame in the child to the whole image in the member, by the member's log."""
+    with FakeCamera() as camera:
+        camera.ask("write", SENSOR_WIDTH, SENSOR[0])
+        line = Line(home, [station("gige", {"url": URL, "region": [0, 0, *SENSOR]})], models=models)
+        line.settings["LINESIDE__LOG__LEVEL"] = "info,lineside_station_camera=debug"
+        with line:
+            line.wait_for_models(["reader"])
+            line.wait_for_camera("gige")
+            results = []
+            for number in range(WARM_UP + parts):
+                camera.show(Part(number))
+                results.append(line.trigger("gige"))
+    rows = [json.loads(row) for row in line.log_file.read_text().splitlines() if "handover_us" in row]
+    judged = [result["inference_ms"] for result in results[WARM_UP:] if result["result"] == "OK"]
+    print(f"{parts} Mono8 frames of {SENSOR[0]} x {SENSOR[1]} pixels, {len(judged)} of them complete")
+    show("child to member", [int(row["handover_us"]) / 1000 for row in rows[WARM_UP:]])
+    show("resizing and the model", judged)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=["plcs", "genicam"])
+    parser.add_argument("--parts", type=int, default=300)
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        home = Path(directory)
+        models = write_model(home / "models")
+        if arguments.only != "genicam":
+            for family in [modbus, Logix, S7]:
+                protocol(home / family.__name__, models, family, arguments.parts)
+        if arguments.only != "plcs":
+            handover(home, models, arguments.parts)
+
+
+if __name__ == "__main__":
+    main()
