@@ -22,6 +22,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         prediction: Prediction::parse(prediction.to_string().into()).ok(),
         durations: Durations { total_ms: 41.5, inference_ms: Some(8.0), image_wait_ms: None },
         request_id: Some("r1".to_owned()),
+        recipe: Some(2),
         ..bad_part(4711, 5000)
     });
     store.close().await;
@@ -38,7 +39,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         "labels": [{"label": "pore", "score": 0.75}], "prediction": prediction, "prediction_omitted": false,
         "error": null, "durations": {"total_ms": 41.5, "inference_ms": 8.0, "image_wait_ms": null},
         "request_id": "r1", "image": {"media_type": "image/jpeg", "bytes": 5000}, "no_image": null,
-        "correction": null,
+        "correction": null, "recipe": 2,
     });
     assert_eq!(json!(record), expected);
     for other in ["019b5f2c3a100000000001-weld", "019b5f2c3a110000000001-press"] {

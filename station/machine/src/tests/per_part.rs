@@ -89,11 +89,11 @@ fn image_at_the_start_of_the_camera_costs_no_part() {
 #[test]
 fn second_image_during_the_inference_fails_the_part() {
     let mut station = TestStation::new();
-    let timing = Timing { camera_delay: Duration::ZERO, deadline: ms(DEADLINE_MS), is_per_part: true };
+    let timing = Timing { camera_delay: Duration::ZERO, deadline: ms(DEADLINE_MS), mode: Mode::PerPart };
     station.machine = Machine::new(timing, station.now);
     station.trigger(7);
     for _ in 0..2 {
-        station.handle(Input::PartImage { arrived: station.now });
+        station.handle(Input::PartImage { arrived: station.now, lost: 0 });
     }
     station.predict(1, PASS);
     assert_eq!(station.error(), Some(ErrorCode::UnpairedImage));
