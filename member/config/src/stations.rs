@@ -33,7 +33,7 @@ impl Table for StationConfig {
         "Name in URLs, lists, logs and metrics. Use it only once in the cluster."
         member: "the name or full id of a member", if |name| is_name(name);
         "The one member that runs the station. It needs a gateway. The model can run on any node."
-        model: "the name of a model", if |model| model.is_empty() || model.parse::<ModelName>().is_ok();
+        model: "the name of a model" as ModelOrEmpty;
         "The model or pipeline that gives the verdict. Required without `recipes`."
         recipes: "a table from up to 64 numbers, 1 to 65535, to models, for example { 1 = \"caps\", 2 = \"lids\" }" as Recipes;
         "Instead of `model`: the model or pipeline for each number that the PLC or a call names."
@@ -172,6 +172,19 @@ impl Command {
 
     fn write(words: &[String]) -> toml::Value {
         words.iter().map(|word| redact(word)).collect::<Vec<_>>().into()
+    }
+}
+
+/// Reads a model's name. A station with recipes has none, and `config show` writes that as an empty text.
+struct ModelOrEmpty;
+
+impl ModelOrEmpty {
+    fn read(raw: &Raw) -> Option<String> {
+        raw.text().filter(|name| name.is_empty() || name.parse::<ModelName>().is_ok()).map(str::to_owned)
+    }
+
+    fn write(name: &str) -> toml::Value {
+        name.into()
     }
 }
 
