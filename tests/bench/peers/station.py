@@ -147,6 +147,7 @@ def handover(home: Path, models: Path, parts: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=["plcs", "genicam"])
+    parser.add_argument("--plc", choices=["modbus", "Logix", "S7"], help="of the PLCs, only this one")
     parser.add_argument("--parts", type=int, default=300)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
@@ -154,7 +155,8 @@ def main() -> None:
         models = write_model(home / "models")
         if arguments.only != "genicam":
             for family in [modbus, Logix, S7]:
-                protocol(home / family.__name__, models, family, arguments.parts)
+                if arguments.plc in (None, family.__name__):
+                    protocol(home / family.__name__, models, family, arguments.parts)
         if arguments.only != "plcs":
             handover(home, models, arguments.parts)
 

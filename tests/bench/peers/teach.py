@@ -186,7 +186,7 @@ def one_part(binary: Path, home: Path) -> None:
     backbone = onnxruntime.InferenceSession(home / "backbone.onnx", options)
     pixels = {"image": np.asarray(Image.open(files[0]).convert("RGB").resize((224, 224))).transpose(2, 0, 1)[None].copy()}
     settings = model.with_name("model.toml")
-    settings.write_text("threads = 1\n" + settings.read_text())
+    settings.write_text(settings.read_text() + "\n[instances]\nthreads = 1\n")
     with serving(binary, home / "run") as member:
         member.wait_for_models(["taught"])
         request = partial(member.call, "/v2/models/taught/predict", files[0].read_bytes())
