@@ -83,7 +83,8 @@ impl Run {
         let reasons = self.reasons();
         let steps = self.outcomes.iter().zip(&self.plan.pipeline.steps);
         let checks = steps.filter_map(|(outcome, step)| Some((outcome.image_check?, &step.name)));
-        let image_check = checks.max_by_key(|(report, _)| report.state);
+        // Of equal ones the first, which is that of the whole image if any is.
+        let image_check = checks.min_by_key(|(report, _)| std::cmp::Reverse(report.state));
         if let Some((report, step)) = image_check.filter(|_| self.plan.has_verdict() && reasons.is_empty())
             && let Some(failure) = report.failure()
         {
