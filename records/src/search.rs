@@ -26,7 +26,7 @@ pub struct Filter {
     pub station: Option<String>,
     /// With one of these verdicts, whatever a correction says. Empty: with any.
     pub verdicts: Vec<Verdict>,
-    /// With this among its [`Record::labels`].
+    /// With this among its [`Record::labels`]. If no record has it, in another case of its ASCII letters.
     pub label: Option<String>,
     /// With this part number.
     pub part: Option<String>,

@@ -13,7 +13,7 @@ use lineside_gateway_core::{
     },
 };
 use lineside_records::{PAGE_RECORDS_MAX, Search};
-use lineside_records_export::csv;
+use lineside_records_export::csv::{self, Separator};
 use lineside_wire::{Fault, FaultCode};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ struct Download {
     search: Option<Search>,
     /// The members that the client knows to be missing.
     missing: Vec<String>,
+    separator: Separator,
     _permit: Permit,
 }
 
@@ -42,12 +43,17 @@ pub(crate) async fn csv(
     permit: Permit,
 ) -> Result<HttpResponse, Fault> {
     let is_partial = fields.remove("partial") == Some(true.into());
+    let separator = match fields.remove("separator").as_ref().and_then(Value::as_str) {
+        None | Some("comma") => Separator::Comma,
+        Some("semicolon") => Separator::Semicolon,
+        Some(_) => return Err(invalid("separator must be comma or semicolon")),
+    };
     let params: SearchParams = read(fields)?;
     if params.limit.is_some() || params.cursor.is_some() {
         return Err(invalid("the download has all records of its filters: leave out limit and cursor"));
     }
     let search = Some(Search { limit: PAGE_RECORDS_MAX, ..service.scoped(params)? });
-    let mut download = Download { service, search, missing: Vec::new(), _permit: permit };
+    let mut download = Download { service, search, missing: Vec::new(), separator, _permit: permit };
     let first = download.next_page(is_partial).await?.unwrap_or_default();
 
     let attachment = HeaderValue::from_static("attachment; filename=\"records.csv\"");
@@ -58,7 +64,7 @@ pub(crate) async fn csv(
     let rest = stream::try_unfold(download, async |mut download| {
         Ok::<_, Fault>(download.next_page(false).await?.map(|rows| (rows, download)))
     });
-    let pages = stream::once(ready(Ok(csv::header() + &first))).chain(rest);
+    let pages = stream::once(ready(Ok(csv::header(separator) + &first))).chain(rest);
     let frames =
         pages.map_ok(|rows| Frame::data(rows.into())).map_err(|fault| BodyError::from(fault.message));
     let body = OutBody::Stream(StreamBody::new(frames).boxed_unsync());
@@ -79,6 +85,6 @@ impl Download {
             return Err(Fault::new(FaultCode::Unreachable, text));
         }
         self.search = found.next.map(|cursor| Search { cursor: Some(cursor), ..search });
-        Ok(Some(found.records.iter().map(csv::row).collect()))
+        Ok(Some(found.records.iter().map(|record| csv::row(record, self.separator)).collect()))
     }
 }

@@ -35,6 +35,8 @@ pub(super) fn parameters() -> Value {
         "Verdicts": query("verdict", "string", "Any of ok, nok, unsure, error and none, separated by commas."),
         "HasImage": query("image", "boolean", "Only with an image, or only without."),
         "Corrected": query("corrected", "boolean", "Only with a correction, or only without."),
+        "Separator": query("separator", "string", "`comma`, or `semicolon` with decimal commas."),
+        "AfterFrame": query("after", "integer", "The number of the image that the caller has."),
         "Partial": query("partial", "boolean", "Go on without the members that do not respond."),
     })
 }

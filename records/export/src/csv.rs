@@ -41,27 +41,56 @@ const MONTHS: &str = "january february march april may june july august septembe
 
 const BOOLEANS: [&str; 4] = ["true", "false", "wahr", "falsch"];
 
+/// The columns that follow in a file of its own. An index of images has others there.
+const LAST_COLUMNS: [&str; 3] = ["reason", "step_versions", "recipe"];
+
+/// What separates the cells.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Separator {
+    /// With decimal points.
+    #[default]
+    Comma,
+    /// With decimal commas, as Excel expects it in most of Europe.
+    Semicolon,
+}
+
+impl Separator {
+    fn line(self, cells: impl Iterator<Item = String>) -> String {
+        cells.collect::<Vec<_>>().join(if self == Self::Comma { "," } else { ";" }) + "\r\n"
+    }
+
+    fn number(self, text: String) -> String {
+        if self == Self::Comma { text } else { text.replace('.', ",") }
+    }
+}
+
 /// The first line of the file.
 #[must_use]
-pub fn header() -> String {
-    header_with(&[])
+pub fn header(separator: Separator) -> String {
+    header_with(&LAST_COLUMNS, separator)
 }
 
 /// The first line of a file whose rows come from [`row_with`].
 #[must_use]
-pub fn header_with(more: &[&str]) -> String {
-    format!("{BYTE_ORDER_MARK}{}\r\n", [&COLUMNS[..], more].concat().join(","))
+pub fn header_with(more: &[&str], separator: Separator) -> String {
+    BYTE_ORDER_MARK.to_owned() + &separator.line(COLUMNS.iter().chain(more).map(|name| (*name).to_owned()))
 }
 
 /// One line. `verdict` and `label` are those of the correction, if there is one.
 #[must_use]
-pub fn row(record: &Record) -> String {
-    row_with(record, &[])
+pub fn row(record: &Record, separator: Separator) -> String {
+    let list =
+        |field| record.prediction.iter().filter_map(move |prediction| prediction[field].as_array()).flatten();
+    let reasons: Vec<_> = list("reasons").filter_map(|reason| reason.as_str()).collect();
+    let steps = list("steps")
+        .filter_map(|step| Some(format!("{}={}", step["model"].as_str()?, step["version"].as_str()?)));
+    let recipe = record.recipe.map(|recipe| recipe.to_string()).unwrap_or_default();
+    row_with(record, &[&reasons.join(". "), &steps.collect::<Vec<_>>().join(" "), &recipe], separator)
 }
 
 /// One line, with further texts at its end.
 #[must_use]
-pub fn row_with(record: &Record, more: &[&str]) -> String {
+pub fn row_with(record: &Record, more: &[&str], separator: Separator) -> String {
     let optional = |value: Option<&str>| value.map(text).unwrap_or_default();
     let correction = record.correction.as_ref();
     let recorded_label = record.labels.first().map(|found| found.label.as_str());
@@ -76,7 +105,7 @@ pub fn row_with(record: &Record, more: &[&str]) -> String {
         optional(record.part.as_deref()),
         correction.map_or(record.verdict, |correction| correction.verdict).to_string(),
         optional(label),
-        record.score.map(|score| score.to_string()).unwrap_or_default(),
+        record.score.map(|score| separator.number(score.to_string())).unwrap_or_default(),
         text(&record.model),
         optional(record.version.as_deref()),
         record.verdict.to_string(),
@@ -84,14 +113,13 @@ pub fn row_with(record: &Record, more: &[&str]) -> String {
         optional(correction.map(|correction| correction.by.as_str())),
         correction.map(|correction| timestamp(correction.time_ms)).unwrap_or_default(),
         optional(error.as_deref()),
-        format!("{:.1}", record.durations.total_ms),
+        separator.number(format!("{:.1}", record.durations.total_ms)),
         if record.image.is_some() { "yes" } else { "no" }.to_owned(),
         text(&record.member),
         // Neither a number nor a date, and meant to be pasted into a command.
         quoted(record.id.to_string()),
     ];
-    let cells: Vec<_> = cells.into_iter().chain(more.iter().copied().map(text)).collect();
-    cells.join(",") + "\r\n"
+    separator.line(cells.into_iter().chain(more.iter().copied().map(text)))
 }
 
 /// Formats milliseconds since 1970 as `2026-12-24T06:00:00.250Z`.
@@ -163,8 +191,25 @@ mod tests {
         let fields = json!({"verdict": "nok", "part": "7", "score": 0.8, "labels": labels,
                             "correction": correction("ok", None)});
         let expected = "2026-12-24T06:00:00.250Z,,7,ok,,0.8,welds,,nok,pore,anna,1970-01-01T00:00:00.001Z,,\
-                        41.2,no,press,019b5f2c3a10000000002a-ab12\r\n";
-        assert_eq!(row(&record(fields)), expected);
+                        41.2,no,press,019b5f2c3a10000000002a-ab12,,,\r\n";
+        assert_eq!(row(&record(fields), Separator::Comma), expected);
+    }
+
+    #[test]
+    fn semicolons_come_with_decimal_commas_and_a_pipeline_with_its_reason_and_versions() {
+        let steps = json!([{"model": "finder", "version": "2"}, {"model": "defects", "version": "11"}]);
+        let prediction = json!({"reasons": ["step \"parts\": found 5, expected 6"], "steps": steps});
+        let record = record(json!({"score": 0.8, "recipe": 3, "prediction": prediction}));
+        let file = header(Separator::Semicolon) + &row(&record, Separator::Semicolon);
+        let cells = ::csv::ReaderBuilder::new()
+            .delimiter(b';')
+            .from_reader(file.as_bytes())
+            .into_records()
+            .next()
+            .unwrap()
+            .unwrap();
+        let expected = ["0,8", "41,2", "step \"parts\": found 5, expected 6", "finder=2 defects=11", "3"];
+        assert_eq!([5, 13, 17, 18, 19].map(|at| &cells[at]), expected);
     }
 
     proptest! {
@@ -172,7 +217,7 @@ mod tests {
 
         #[test]
         fn any_text_is_one_cell_and_no_formula(part in "[-=+@'\",; \t\r\n0-9aä]{0,12}") {
-            let file = header() + &row(&record(json!({"part": part})));
+            let file = header(Separator::Comma) + &row(&record(json!({"part": part})), Separator::Comma);
             let rows: Vec<_> = ::csv::Reader::from_reader(file.as_bytes()).into_records().collect();
             prop_assert_eq!(rows.len(), 1);
             let cell = &rows[0].as_ref().unwrap()[2];

@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use rusqlite::{Connection, params};
+use rusqlite::{Connection, OptionalExtension as _, params};
 
 use super::{DatabaseError, OpenError, Row, connect_to_read, signed, unsigned};
 use crate::{Filter, Member, Page, Record, RecordId, Search, Series, SeriesQuery, Verdict, in_scope};
@@ -19,6 +19,9 @@ const PAGE_BYTES_MAX: usize = 2 << 20;
 const FACETS: &str = "SELECT id, model, verdict FROM facets WHERE label = ?1 AND model = coalesce(?2, model) \
     AND version = coalesce(?3, version) AND station = coalesce(?4, station) \
     AND has_image = coalesce(?5, has_image) AND corrected = coalesce(?6, corrected)";
+/// It reads all facets, so it runs only for a label that no record has as it is written.
+const SPELLING: &str = "SELECT label FROM facets WHERE label = ?1 \
+    UNION ALL SELECT label FROM facets WHERE label = ?1 COLLATE NOCASE LIMIT 1";
 const ENTRIES: &str = "SELECT time_ms, sequence FROM entries WHERE facet = ?1 AND ?2 IS NULL \
     AND time_ms >= ?3 AND (time_ms, sequence) < (?4, ?5) ORDER BY time_ms DESC, sequence DESC";
 const ENTRIES_OF_PART: &str = "SELECT time_ms, sequence FROM entries INDEXED BY entries_by_part \
@@ -111,7 +114,13 @@ impl Reader {
 
     /// The facets that match, in the order of their creation.
     fn facets(&self, filter: &Filter) -> rusqlite::Result<Vec<(i64, Verdict)>> {
-        let label = filter.label.as_deref().unwrap_or_default();
+        let spelling = |label| {
+            self.db.prepare_cached(SPELLING)?.query_row([label], |row| row.get::<_, String>(0)).optional()
+        };
+        let label = match &filter.label {
+            Some(label) => spelling(label)?.unwrap_or_else(|| label.clone()),
+            None => String::new(),
+        };
         let Filter { model, version, station, has_image, corrected, .. } = filter;
         let mut statement = self.db.prepare_cached(FACETS)?;
         let mut rows = statement.query(params![label, model, version, station, has_image, corrected])?;

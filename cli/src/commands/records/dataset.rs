@@ -33,7 +33,7 @@ pub(super) const UNLABELLED: &str = "unlabelled";
 /// The list of all records of an export.
 pub(super) const INDEX: &str = "records.csv";
 
-/// The columns that [`INDEX`] has beside those of a CSV export.
+/// The columns that [`INDEX`] has in place of the last ones of a CSV export.
 const INDEX_COLUMNS: [&str; 3] = ["file", "labelled_by", "reason"];
 
 /// The setting with the labels that pass.
@@ -130,7 +130,8 @@ impl<'a> Dataset<'a> {
         if entries.map_err(|error| unwritable(directory, error))?.next().is_some() {
             return Err(unwritable(directory, "it is not empty"));
         }
-        let index = create(directory, INDEX, csv::header_with(&INDEX_COLUMNS).as_bytes())?;
+        let index =
+            create(directory, INDEX, csv::header_with(&INDEX_COLUMNS, csv::Separator::Comma).as_bytes())?;
         let labeller = (kind == Kind::Yolo).then(|| Labeller::new(model.clone()));
         Ok(Self { directory, model, labeller, splits: BTreeSet::new(), index, summary: Summary::default() })
     }
@@ -145,7 +146,7 @@ impl<'a> Dataset<'a> {
                 self.lacks(no_image(record), is_lost, no_image(record))
             }
         };
-        let row = csv::row_with(record, &[&file, &by, &reason]);
+        let row = csv::row_with(record, &[&file, &by, &reason], csv::Separator::Comma);
         self.index.write_all(row.as_bytes()).map_err(|error| unwritable(&self.directory.join(INDEX), error))
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use lineside_records_export::csv;
+use lineside_records_export::csv::{self, Separator};
 use serde::Serialize;
 
 use super::{CommonArgs, dataset, filter::FilterArgs, source::Pages, unwritable};
@@ -30,6 +30,9 @@ pub(super) struct ExportArgs {
     /// Only records of this model; required for folders and yolo
     #[arg(long, value_name = "NAME", required_if_eq_any = [("kind", "folders"), ("kind", "yolo")])]
     model: Option<String>,
+    /// For csv: separate the cells by semicolons and write decimal commas, as Excel expects in most of Europe
+    #[arg(long)]
+    semicolons: bool,
     #[command(flatten)]
     filter: FilterArgs,
     #[command(flatten)]
@@ -64,7 +67,11 @@ pub(super) struct Summary {
 
 impl ExportArgs {
     pub(super) fn run(self) -> Outcome {
-        let Self { kind, to, model, filter, common } = self;
+        let Self { kind, to, model, semicolons, filter, common } = self;
+        if semicolons && kind != Kind::Csv {
+            return Err(Failure::new(Exit::Usage, "--semicolons is only for csv", "", "leave it out"));
+        }
+        let separator = if semicolons { Separator::Semicolon } else { Separator::Comma };
         if to.is_none() && common.format() == Format::Json {
             let why = "stdout cannot hold both the CSV and the summary";
             return Err(Failure::new(Exit::Usage, "JSON output needs --to", why, "add --to FILE"));
@@ -76,8 +83,8 @@ impl ExportArgs {
                 (Kind::Folders | Kind::Yolo, Some(directory), Some(model)) => {
                     Box::pin(dataset::write(&source, &mut pages, kind, model, directory)).await?
                 }
-                (_, Some(file), _) => csv_file(&mut pages, file).await?,
-                (_, None, _) => rows(&mut pages, &mut io::stdout()).await?,
+                (_, Some(file), _) => csv_file(&mut pages, file, separator).await?,
+                (_, None, _) => rows(&mut pages, &mut io::stdout(), separator).await?,
             };
             summary.unreachable = pages.unreachable();
             summary.complete = summary.unreachable.is_empty() && summary.images_lost == 0;
@@ -94,7 +101,7 @@ impl ExportArgs {
 }
 
 /// Writes the file completely or not at all.
-async fn csv_file(pages: &mut Pages<'_>, path: &Path) -> Result<Summary, Failure> {
+async fn csv_file(pages: &mut Pages<'_>, path: &Path, separator: Separator) -> Result<Summary, Failure> {
     if path.symlink_metadata().is_ok() {
         return Err(unwritable(path, "it already exists"));
     }
@@ -103,17 +110,21 @@ async fn csv_file(pages: &mut Pages<'_>, path: &Path) -> Result<Summary, Failure
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o666);
     let file = tempfile::Builder::new().permissions(permissions).tempfile_in(directory);
     let mut file = file.map_err(|error| unwritable(path, error))?;
-    let summary = rows(pages, &mut file).await?;
+    let summary = rows(pages, &mut file, separator).await?;
     file.persist_noclobber(path).map_err(|error| unwritable(path, error.error))?;
     Ok(summary)
 }
 
-async fn rows(pages: &mut Pages<'_>, to: &mut impl io::Write) -> Result<Summary, Failure> {
+async fn rows(
+    pages: &mut Pages<'_>,
+    to: &mut impl io::Write,
+    separator: Separator,
+) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
-    let mut text = csv::header();
+    let mut text = csv::header(separator);
     while let Some(page) = pages.next().await? {
         summary.records += page.len() as u64;
-        text.extend(page.iter().map(csv::row));
+        text.extend(page.iter().map(|record| csv::row(record, separator)));
         to.write_all(std::mem::take(&mut text).as_bytes()).context("cannot write the CSV")?;
     }
     to.flush().context("cannot write the CSV")?;

@@ -61,6 +61,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "HasImage",
             "Corrected",
             "Partial",
+            "Separator",
         ])
         .gives(&[("text/csv", "Text")])
         .refuses(&[503]),
