@@ -398,6 +398,7 @@ async fn handle(
             jobs::answer(&mut ctx, service, action, names_model.then_some(target)).await
         }
         Endpoint::Stations => stations::answer_list(shard, &mut ctx).await,
+        Endpoint::StationImage => stations::answer_image(shard, &mut ctx).await,
         Endpoint::StationTrigger => stations::answer_trigger(shard, &mut ctx).await,
         Endpoint::Login => manage::login::answer(&mut ctx).await,
         Endpoint::Records(action) => {

@@ -207,10 +207,12 @@ impl Driver {
         let ModelResponse { model_version, prediction } =
             prediction.map_err(|error| (error.code(), error.to_string()))?;
         self.current.model_version = model_version;
-        let Summary { word, score, is_truncated, is_unsure, .. } = &prediction.summary;
+        let Summary { word, score, decisive_score, is_truncated, is_unsure, .. } = &prediction.summary;
         let verdict =
             VerdictWords { pass: &self.config.pass, fail: &self.config.fail }.meaning(word.as_deref());
-        let finding = Finding { verdict, truncated: *is_truncated, unsure: *is_unsure, score: *score };
+        // As in the record: of a pipeline, the score of what decided its verdict.
+        let score = decisive_score.or(*score);
+        let finding = Finding { verdict, truncated: *is_truncated, unsure: *is_unsure, score };
         self.current.prediction = Some(prediction);
         Ok(Input::Prediction { number, finding })
     }
@@ -254,6 +256,8 @@ impl Driver {
             (progress.state, progress.counts) = (self.machine.state(), signals.counts);
             if let Some((inspection, _)) = finished.last() {
                 progress.last = Some(inspection.summary());
+                progress.last_prediction =
+                    inspection.prediction.as_ref().map(|prediction| prediction.json.clone());
                 if inspection.result == Outcome::Error(ErrorCode::DamagedImage) {
                     progress.last_damaged = Some(now);
                 }

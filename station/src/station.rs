@@ -11,9 +11,10 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval_at, timeout},
 };
 
-use lineside_station_camera::{Camera, CameraError, Health};
+use lineside_station_camera::{Camera, CameraError, Frame, Health};
 use lineside_station_machine::State;
-use lineside_wire::PART_BYTES_MAX;
+use lineside_wire::{PART_BYTES_MAX, image_check::ImageReport};
+use serde::Deserialize;
 use tracing::Instrument;
 
 use crate::{
@@ -138,6 +139,22 @@ impl StationHandle {
             .await
             .map_err(|_| TriggerError::Stopped)?;
         result.await.unwrap_or(Err(TriggerError::Stopped))
+    }
+
+    /// The camera's last image, and its number. No part waits for it, or loses it.
+    pub fn latest_image(&self) -> Option<(u64, Frame)> {
+        self.camera.upgrade()?.latest()
+    }
+
+    /// What the image check measured of the last part, if that has a prediction.
+    pub fn last_image_report(&self) -> Option<ImageReport> {
+        #[derive(Deserialize)]
+        struct Prediction {
+            image_check: ImageReport,
+        }
+
+        let json = self.progress.borrow().last_prediction.clone()?;
+        serde_json::from_slice::<Prediction>(&json).ok().map(|prediction| prediction.image_check)
     }
 
     /// The station's state now.

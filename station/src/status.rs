@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
@@ -29,6 +30,12 @@ pub struct Status {
     pub recipes: BTreeMap<u16, String>,
     /// The kind of its trigger.
     pub trigger: &'static str,
+    /// Whether a call can trigger it.
+    pub takes_calls: bool,
+    /// Whether the camera triggers it.
+    pub camera_triggers: bool,
+    /// Longest time from a trigger to its result, in milliseconds.
+    pub deadline_ms: u64,
     /// `idle`, `acquiring`, `inferring` or `stopped`.
     pub state: &'static str,
     /// Counts since its start.
@@ -90,6 +97,8 @@ pub(crate) struct Progress {
     pub(crate) state: State,
     pub(crate) counts: Counts,
     pub(crate) last: Option<Inspection>,
+    /// Its prediction's JSON.
+    pub(crate) last_prediction: Option<Bytes>,
     pub(crate) last_missed: Option<Instant>,
     /// When damaged video last cost a part.
     pub(crate) last_damaged: Option<Instant>,
@@ -130,6 +139,9 @@ impl Status {
             model: config.first_model().to_owned(),
             recipes: config.recipes.clone(),
             trigger: config.trigger.kind(),
+            takes_calls: !config.has_plc() && !config.camera_triggers(),
+            camera_triggers: config.camera_triggers(),
+            deadline_ms: config.deadline.as_millis() as u64,
             state: progress.state.name(),
             counts: progress.counts,
             last: progress.last,
@@ -157,6 +169,7 @@ impl Progress {
             state,
             counts,
             last: None,
+            last_prediction: None,
             last_missed: None,
             last_damaged: None,
             looks_per_part: false,

@@ -47,6 +47,7 @@ pub enum Endpoint {
     Jobs(JobAction),
     Stations,
     StationTrigger,
+    StationImage,
     Login,
     Records(RecordAction),
     Rpc,

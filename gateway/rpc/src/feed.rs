@@ -337,10 +337,14 @@ impl Snapshot {
 /// A model without what is asked for when somebody looks at it.
 fn short(model: &ModelInfo) -> ModelInfo {
     let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
-    // The overview says this of each station, without asking for its model.
-    let tasks = Vec::from_iter(model.missed_defects_unknown().then(|| TaskInfo {
+    // The overview needs these of each station, without asking for its model.
+    let settings = model.engine.iter().flat_map(|engine| &engine.tasks).flat_map(|task| &task.settings);
+    let steps: Vec<_> = settings.filter(|setting| setting.key.starts_with("steps.")).cloned().collect();
+    let missed_defects_unknown = model.missed_defects_unknown();
+    let tasks = Vec::from_iter((missed_defects_unknown || !steps.is_empty()).then(|| TaskInfo {
         section: TaskInfo::PREDICT.to_owned(),
-        output: Some(TaskOutput { missed_defects_unknown: true, ..TaskOutput::default() }),
+        settings: steps,
+        output: Some(TaskOutput { missed_defects_unknown, ..TaskOutput::default() }),
         ..TaskInfo::default()
     }));
     let engine = (on_demand || !tasks.is_empty())

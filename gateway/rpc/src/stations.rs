@@ -3,8 +3,9 @@
 //! The member runs the stations and finds them in the cluster, behind [`StationBackend`]. A station's status and results
 //! are JSON that passes through.
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::StatusCode;
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use lineside_gateway_core::errors::invalid;
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
@@ -24,24 +25,35 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 13] = [
+const PUBLIC_FIELDS: [&str; 18] = [
     "name",
     "member",
     "model",
     "recipes",
     "running",
     "trigger",
+    "takes_calls",
+    "camera_triggers",
+    "deadline_ms",
     "state",
     "counts",
     "last",
     "problems",
     "warnings",
     "image_check",
+    "image_limits",
+    "image_report",
     "missed_defects_unknown",
 ];
 
 /// Replaces a message that may hold such an address.
 const REDACTED: &str = "details are shown only to API keys that may call cluster.members";
+
+/// The types that a live image is served as. None can hold a script, as SVG can.
+const IMAGE_TYPES: [&str; 3] = ["image/jpeg", "image/png", "image/bmp"];
+
+const FRAME: HeaderName = HeaderName::from_static("x-lineside-frame");
+const AGE: HeaderName = HeaderName::from_static("x-lineside-age");
 
 /// The stations of the cluster.
 pub trait StationBackend: Send + Sync {
@@ -55,6 +67,13 @@ pub trait StationBackend: Send + Sync {
         params: TriggerParams,
         in_scope: &'a (dyn Fn(&str) -> bool + Sync),
     ) -> BoxFuture<'a, Result<Value, Fault>>;
+
+    /// Returns the last image of one's camera, unless there is none or it has the number `after`.
+    fn image<'a>(
+        &'a self,
+        params: ImageParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>>;
 
     /// Adds the metrics of those that run in this process.
     fn register_metrics(&self, registry: &mut Registry);
@@ -78,6 +97,22 @@ pub struct TriggerParams {
     pub part: Option<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<u16>,
+}
+
+/// Asks for a station's live image.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct ImageParams {
+    pub station: String,
+    pub after: Option<u64>,
+}
+
+/// What is known of a live image.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct ImageHead {
+    /// Counts the camera's images since the station's start.
+    pub number: u64,
+    pub age_ms: u64,
+    pub media_type: String,
 }
 
 /// What the caller calls the part.
@@ -185,6 +220,41 @@ pub fn answer_trigger<'a>(
         let result =
             trigger(shard, ctx.caller, TriggerParams { station, part, recipe }).await.map_err(rejection)?;
         Ok(HttpResponse::json(StatusCode::OK, &result))
+    })
+}
+
+/// `GET /v1/stations/{station}/image`.
+pub fn answer_image<'a>(
+    shard: &'a Shard,
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
+        let after = ctx.head.uri.query().filter(|query| !query.is_empty()).map(|query| {
+            let number = query.strip_prefix("after=").and_then(|number| number.parse().ok());
+            number.ok_or_else(|| {
+                Rejection::bad_request("the query can only be after=NUMBER, with an image's X-Lineside-Frame")
+            })
+        });
+        let params = ImageParams { station, after: after.transpose()? };
+        let _permit = ctx.enter()?;
+        let stations =
+            shard.services.stations().ok_or_else(|| rejection(unknown_station(&params.station)))?;
+        let caller = ctx.caller;
+        let image = stations.image(params, &|model| caller.sees_model(model)).await.map_err(rejection)?;
+        let Some((ImageHead { number, age_ms, media_type }, bytes)) = image else {
+            return Ok(HttpResponse::text(StatusCode::NO_CONTENT, "", Bytes::new()));
+        };
+        let media_type =
+            IMAGE_TYPES.into_iter().find(|known| *known == media_type).unwrap_or("application/octet-stream");
+        let mut response = HttpResponse::text(StatusCode::OK, media_type, bytes);
+        response.headers.extend([
+            (FRAME, number.into()),
+            (AGE, (age_ms / 1000).into()),
+            (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+            (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        ]);
+        Ok(response)
     })
 }
 

@@ -236,7 +236,7 @@ async fn every_route_answers_as_the_document_says() {
             // They go on until it has ended.
             gate.caller().await.post(&format!("{}/cancel", operation.job), "").await;
         }
-        if operation.path.starts_with("/v1/records") {
+        if operation.path.starts_with("/v1/records") || operation.path.ends_with("/image") {
             operation.key = format!("X-Api-Key: {login}\r\n");
         }
         operation.code = gate

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::ApiKeyOrder;
-use lineside_gateway::stations::{StationBackend, StationList, TriggerParams, unknown_station};
+use lineside_gateway::stations::{
+    ImageHead, ImageParams, StationBackend, StationList, TriggerParams, unknown_station,
+};
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
@@ -54,6 +57,18 @@ impl StationBackend for Press {
             Some(code) => Err(Fault::new(*code, "made up").retry_after_ms(5)),
             None => Ok(Self::result(part.as_deref())),
         };
+        Box::pin(async { outcome })
+    }
+
+    fn image<'a>(
+        &'a self,
+        ImageParams { station, after }: ImageParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>> {
+        let head = ImageHead { number: 7, age_ms: 2500, media_type: "image/svg+xml".to_owned() };
+        let image = (after != Some(7)).then(|| (head, Bytes::from_static(b"pixels")));
+        let outcome =
+            if station == "press" && in_scope("add") { Ok(image) } else { Err(unknown_station(&station)) };
         Box::pin(async { outcome })
     }
 
@@ -123,4 +138,42 @@ async fn a_part_is_a_number_or_a_text_and_any_other_body_is_rejected() {
     for body in [r#"{"part":-1}"#, r#"{"prat":7}"#, "7"] {
         assert_eq!(trigger(body).await.status, 400, "{body}");
     }
+}
+
+#[tokio::test]
+async fn the_live_image_needs_the_right_to_the_stations_records() {
+    let (gate, office) = (Gate::open(), Office::new());
+    let _press = Press::at(&gate);
+    let get = async |model: &str, method: &str, query: &str| {
+        let (models, methods) = (vec![model.to_owned()], vec![method.to_owned()]);
+        let key = office.key(&ApiKeyOrder {
+            models,
+            methods,
+            ..Office::order(&format!("{model}{}{}", method.len(), query.len()))
+        });
+        office.tell(&gate);
+        let mut caller = gate.caller().await;
+        caller
+            .write(format!(
+                "GET /v1/stations/press/image{query} HTTP/1.1\r\nHost: line\r\nX-Api-Key: {key}\r\n\r\n"
+            ))
+            .await;
+        caller.reply().await
+    };
+    let image = get("add", "records", "").await;
+    let headers = ["content-type", "x-lineside-frame", "x-lineside-age"]
+        .map(|name| image.header(name).unwrap().to_owned());
+    assert_eq!(
+        (image.text().as_str(), headers),
+        ("pixels", ["application/octet-stream", "7", "2"].map(str::to_owned))
+    );
+    for (model, method, query, status) in [
+        ("add", "records", "?after=7", 204),
+        ("add", "records", "?x", 400),
+        ("echo", "records", "", 404),
+        ("add", "*", "", 403),
+    ] {
+        assert_eq!(get(model, method, query).await.status, status, "{model} {method} {query}");
+    }
+    assert_eq!(gate.caller().await.get("/v1/stations/press/image").await.status, 403);
 }

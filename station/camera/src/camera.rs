@@ -77,6 +77,12 @@ impl Camera {
         self.shared.missed.notify_one();
     }
 
+    /// The last image that the camera has sent anyway, and its number. It asks the camera for nothing.
+    #[must_use]
+    pub fn latest(&self) -> Option<(u64, Frame)> {
+        self.shared.feed().latest()
+    }
+
     /// Returns its state now.
     #[must_use]
     pub fn health(&self) -> Health {

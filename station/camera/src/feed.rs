@@ -172,6 +172,11 @@ impl Feed {
         self.error = Some(error);
     }
 
+    /// The last usable image, with its number.
+    pub(crate) fn latest(&self) -> Option<(u64, Frame)> {
+        Some((self.frames, self.last.clone()?))
+    }
+
     pub(crate) fn error(&self) -> Option<&CameraError> {
         self.error.as_ref()
     }

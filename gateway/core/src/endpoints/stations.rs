@@ -1,6 +1,6 @@
 //! Operations on stations.
 
-use super::{Endpoint, JSON, Operation};
+use super::{BINARY, Endpoint, JSON, Operation};
 use crate::admission::auth::Permission;
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -25,4 +25,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .may_take(&[(JSON, "Trigger")])
     .gives(&[(JSON, "Inspection")])
     .refuses(&[404, 409, 502, 503]),
+    Operation::get(Endpoint::StationImage, "station_image", "Stations", "getStationImage", &["/v1/stations/{station}/image"])
+        .says(
+            "Get the live image",
+            "The camera's last image, with its number in `X-Lineside-Frame` and its age in seconds in `X-Lineside-Age`. \
+             The status is 204 if there is none, or if it has the number `after`.",
+        )
+        .needs(Permission::Records)
+        .with(&["AfterFrame"])
+        .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
+        .refuses(&[404, 503]),
 ];

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::{
     StreamExt as _,
     future::{BoxFuture, join_all},
@@ -13,7 +14,7 @@ use futures_util::{
 };
 use lineside_certs::roles;
 use lineside_gateway::stations::{
-    StationBackend, StationList, TriggerParams, station_models, unknown_station,
+    ImageHead, ImageParams, StationBackend, StationList, TriggerParams, station_models, unknown_station,
 };
 use lineside_member_config::Config;
 use lineside_member_control::cluster::{fan_out, local_member::LocalMember, state::ClusterState};
@@ -40,6 +41,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a forwarded trigger: the longest deadline of a station, and the way there and back.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(62);
 
+/// Longest wait for a live image: 64 MiB on a slow network.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A station as `stations.list` shows it.
 type Row = Map<String, Value>;
 
@@ -60,11 +64,20 @@ pub(super) struct LocalStation {
     pub(super) missed_defects_unknown: bool,
 }
 
-/// The params of `stations.forward`. Without a trigger, it lists.
-#[derive(Deserialize, Serialize)]
+/// The params of `stations.forward`. Without either, it lists.
+#[derive(Default, Deserialize, Serialize)]
 struct Forward {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trigger: Option<TriggerParams>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    image: Option<ImageParams>,
+}
+
+/// The result of `stations.forward` for an image, whose file is the payload. An earlier release lists instead.
+#[derive(Deserialize, Serialize)]
+struct ForwardedImage {
+    is_image: bool,
+    head: Option<ImageHead>,
 }
 
 impl LocalStation {
@@ -81,8 +94,16 @@ impl LocalStation {
 pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
         let outcome = match decode_part(&call.params) {
-            Ok(Forward { trigger: Some(params) }) => directory.trigger_here(params).await,
-            Ok(Forward { trigger: None }) => Ok(directory.rows_here().into()),
+            Ok(Forward { trigger: Some(params), .. }) => directory.trigger_here(params).await,
+            Ok(Forward { image: Some(params), .. }) => match directory.image_here(&params) {
+                Ok(image) => {
+                    let (mut payload, (head, file)) = (PayloadBuilder::new(), image.unzip());
+                    payload.push(file.unwrap_or_default());
+                    return call.reply.answer(&ForwardedImage { is_image: true, head }, None, payload);
+                }
+                Err(fault) => Err(fault),
+            },
+            Ok(Forward { .. }) => Ok(directory.rows_here().into()),
             Err(fault) => Err(fault),
         };
         match outcome {
@@ -132,12 +153,21 @@ impl Directory {
     }
 
     fn rows_here(&self) -> Vec<Row> {
-        self.stations().values().map(|station| row(json!(station.status()), true)).collect()
+        let roster = self.cluster_state.roster();
+        let describe = |station: &LocalStation| {
+            let status = station.status();
+            let model = status.last.as_ref().map_or(&status.model, |last| &last.model);
+            let mut fields = json!(status);
+            fields["image_limits"] = json!(problems::image_limits(model, roster.models()));
+            fields["image_report"] = json!(station.handle.last_image_report());
+            row(fields, true)
+        };
+        self.stations().values().map(describe).collect()
     }
 
     /// Returns the stations that run on another member, or `None` if it does not respond.
     async fn rows_at(&self, to: Destination) -> Option<Vec<Row>> {
-        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { trigger: None });
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward::default());
         match timeout(LIST_TIMEOUT, self.mesh.call(to, call)).await.ok()? {
             Ok(reply) => serde_json::from_slice(&reply.payload).ok(),
             // An earlier release runs none.
@@ -180,14 +210,47 @@ impl Directory {
         list
     }
 
+    fn handle(&self, station: &str) -> Result<StationHandle, Fault> {
+        let handle = self.stations().get(station).map(|local| local.handle.clone());
+        handle.ok_or_else(|| {
+            not_running(station, &format!("{} is starting, or has other settings", self.local.state().name))
+        })
+    }
+
+    fn image_here(
+        &self,
+        ImageParams { station, after }: &ImageParams,
+    ) -> Result<Option<(ImageHead, Bytes)>, Fault> {
+        let latest = self.handle(station)?.latest_image().filter(|(number, _)| Some(*number) != *after);
+        Ok(latest.map(|(number, frame)| {
+            let age_ms = Instant::from_std(frame.arrived).elapsed().as_millis() as u64;
+            (ImageHead { number, age_ms, media_type: frame.media_type.to_owned() }, frame.bytes)
+        }))
+    }
+
+    async fn image_at(
+        &self,
+        to: Destination,
+        params: ImageParams,
+    ) -> Result<Option<(ImageHead, Bytes)>, Fault> {
+        let station = params.station.clone();
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { trigger: None, image: Some(params) });
+        match timeout(IMAGE_TIMEOUT, self.mesh.call(to, call)).await {
+            Ok(Ok(reply)) => match decode_part(&reply.result) {
+                Ok(ForwardedImage { head, .. }) => Ok(head.map(|head| (head, reply.payload))),
+                Err(_) => Err(not_running(&station, "its member has no live image before an upgrade")),
+            },
+            Ok(Err(CallFailure::Fault { fault, .. })) => Err(fault),
+            Ok(Err(failure)) => Err(not_running(&station, &failure.to_string())),
+            Err(_) => Err(not_running(&station, "its member did not respond in time")),
+        }
+    }
+
     async fn trigger_here(
         &self,
         TriggerParams { station, part, recipe }: TriggerParams,
     ) -> Result<Value, Fault> {
-        let handle = self.stations().get(&station).map(|local| local.handle.clone());
-        let handle = handle.ok_or_else(|| {
-            not_running(&station, &format!("{} is starting, or has other settings", self.local.state().name))
-        })?;
+        let handle = self.handle(&station)?;
         let inspection = handle.trigger(part.map(String::from), recipe).await.map_err(|error| {
             let code = match error {
                 TriggerError::Busy => FaultCode::Busy,
@@ -215,7 +278,7 @@ impl Directory {
                 format!("the result of station {station} was lost ({why}): treat the part as not OK"),
             )
         };
-        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { trigger: Some(params) });
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { trigger: Some(params), image: None });
         match timeout(TRIGGER_TIMEOUT, self.mesh.call(to, call)).await {
             Ok(Ok(reply)) => serde_json::from_slice(&reply.payload).map_err(|error| lost(&error.to_string())),
             Ok(Err(CallFailure::Fault { fault, .. })) => Err(fault),
@@ -278,6 +341,21 @@ impl StationBackend for Directory {
         })
     }
 
+    fn image<'a>(
+        &'a self,
+        params: ImageParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>> {
+        Box::pin(async move {
+            let to = self.locate(&params.station, in_scope).await?;
+            if to.node == self.local.state().node {
+                self.image_here(&params)
+            } else {
+                self.image_at(to, params).await
+            }
+        })
+    }
+
     fn register_metrics(&self, registry: &mut Registry) {
         let stations: Vec<_> =
             self.stations().values().map(|local| (local.handle.status(), Arc::clone(&local.tally))).collect();
@@ -303,5 +381,5 @@ fn text<'a>(row: &'a Row, field: &str) -> &'a str {
 
 fn not_running(station: &str, why: &str) -> Fault {
     let station: String = station.chars().take(64).collect();
-    Fault::new(FaultCode::Unreachable, format!("station {station:?} was not triggered: {why}"))
+    Fault::new(FaultCode::Unreachable, format!("station {station:?} is not available: {why}"))
 }

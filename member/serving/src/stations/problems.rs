@@ -2,7 +2,7 @@
 
 use lineside_client::subject;
 use lineside_station::StationConfig;
-use lineside_wire::{Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo};
+use lineside_wire::{Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo, image_check::ImageLimits};
 
 /// Longest message, in characters: it can quote a camera, and travels with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
@@ -68,6 +68,11 @@ pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> 
         .filter_map(|name| ready(name, models))
         .map(|model| model.image_limits().is_some())
         .min()
+}
+
+/// The limits of the image check of the model `name`.
+pub(super) fn image_limits(name: &str, models: &[ModelInfo]) -> Option<ImageLimits> {
+    ready(name, models)?.image_limits()
 }
 
 /// Whether one of the station's models was taught without bad images.
