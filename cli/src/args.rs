@@ -1,5 +1,8 @@
 //! The command line: which commands there are, and the flags they share.
 
+mod examples;
+mod pasteable;
+
 use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{
@@ -13,12 +16,13 @@ use crate::{
     config::{ConfigSource, Flag, LoadedConfig},
     environment,
     exit::{Failure, Outcome},
+    output,
 };
 
-/// ONNX inference on the machines that stand beside the line.
+/// Serves ONNX models on the machines of a LAN, and inspects parts from a camera for a PLC.
 ///
-/// Start the same binary on every machine of a LAN: the machines find each other, trust each other and share the
-/// work. `lineside demo` shows it on this machine alone.
+/// Start the same binary on every machine: they find each other, share the requests and fail over. Programs call it
+/// over HTTP, gRPC or QUIC, and people use its web UI. `lineside demo` shows it on this machine alone.
 #[derive(Debug, Parser)]
 #[command(name = "lineside", version, max_term_width = 100, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
@@ -185,10 +189,16 @@ fn with_tip(mut error: clap::Error, first: Option<&str>) -> clap::Error {
 }
 
 impl Cli {
+    /// The commands, with their examples.
+    fn described() -> clap::Command {
+        examples::added_to(Self::command())
+    }
+
     /// Reads the command line; ends the process where that is wrong, or asks for help.
     pub(crate) fn read() -> Self {
         let first = std::env::args().nth(1);
-        let matches = with_groups(Self::command()).try_get_matches();
+        output::complete_commands_by(|text| pasteable::complete(text, std::env::args_os()));
+        let matches = with_groups(Self::described()).try_get_matches();
         let cli = matches.and_then(|matches| Self::from_arg_matches(&matches));
         cli.unwrap_or_else(|error| with_tip(error, first.as_deref()).exit())
     }
@@ -228,8 +238,8 @@ impl Cli {
             Command::Records(args) => args.run(),
             Command::Upstreams(args) => args.run(),
             Command::Explain(args) => args.run(),
-            Command::Completions(args) => args.run(Self::command()),
-            Command::Man(args) => args.run(Self::command()),
+            Command::Completions(args) => args.run(Self::described()),
+            Command::Man(args) => args.run(Self::described()),
             Command::TryModel(args) => args.run(),
             Command::RunModel(args) => args.run(),
             Command::RunCamera => commands::cameras::run_for_station(),
@@ -241,10 +251,10 @@ impl Cli {
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct SettingsArgs {
     /// The settings file [default: $LINESIDE_CONFIG, else /etc/lineside/lineside.toml if it exists]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Settings")]
     pub(crate) config: Option<PathBuf>,
     /// The data directory [default: /var/lib/lineside for root, else ~/.local/share/lineside]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = "Settings")]
     pub(crate) data_dir: Option<String>,
 }
 
@@ -317,6 +327,19 @@ mod tests {
         let mut lacking = Vec::new();
         look(&Cli::command(), "", &mut lacking);
         assert_eq!(lacking, WITHOUT_JSON);
+    }
+
+    #[test]
+    fn json_is_a_flag_wherever_it_is_an_output_format() {
+        let format = |flags: &[&str]| {
+            let matches = Cli::command()
+                .try_get_matches_from([&["lineside", "models", "history", "a"], flags].concat());
+            let history = matches.ok()?.subcommand()?.1.subcommand()?.1.clone();
+            history.get_one::<output::Format>("output").copied()
+        };
+        let (table, json) = (Some(output::Format::Table), Some(output::Format::Json));
+        let flags: [&[&str]; 4] = [&[], &["--json"], &["-o", "json"], &["--json", "-o", "table"]];
+        assert_eq!(flags.map(format), [table, json, json, None]);
     }
 
     #[test]

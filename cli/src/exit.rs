@@ -116,7 +116,7 @@ impl Failure {
     pub(crate) fn print(&self) {
         let stderr = std::io::stderr();
         let colours = output::colours(stderr.is_terminal());
-        let _closed = stderr.lock().write_all(self.render(colours).as_bytes());
+        let _closed = stderr.lock().write_all(output::pasteable(self.render(colours)).as_bytes());
     }
 }
 

@@ -192,3 +192,13 @@ def test_a_key_needs_the_models_of_all_recipes(plant):
     listed = line.wait_until(lambda: line.fetch("/v1/stations", headers=headers)).json()["stations"]
     assert {"logix", "called"} & {row["name"] for row in listed} == {"logix"}
     assert line.post("/v1/stations/called/trigger", {"recipe": 2}, headers).status == 404
+
+
+def test_unloading_a_model_names_the_recipes_that_need_it(plant):
+    line, _ = plant
+    unloaded = line.run("models", "unload", RECIPES[2])
+    line.command("models", "load", RECIPES[2])
+    line.wait_for_models([RECIPES[2]])
+    assert unloaded.returncode == 0
+    assert f"warning: recipe 2 of the station called uses {RECIPES[2]}, and cannot run without it" in unloaded.stderr
+    assert "recipe 1" not in unloaded.stderr

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{
     exit::{Exit, Failure, Outcome},
-    output::{self, Format, FormatArgs, Table},
+    output::{self, FormatArgs, Table},
 };
 
 /// Where Linux names video devices by their serial number, which a restart does not change.
@@ -20,9 +20,6 @@ const VIDEO_DEVICES: &str = "/dev/v4l/by-id";
     after_help = "Finds GigE Vision and USB3 Vision cameras, with a broadcast on each network, and video devices."
 )]
 pub(crate) struct CamerasArgs {
-    /// The same as --output json
-    #[arg(long, conflicts_with = "output")]
-    json: bool,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -40,7 +37,7 @@ impl CamerasArgs {
         let mut found = video_devices();
         match lineside_station_genicam::discover() {
             Ok(devices) => {
-                found.extend(devices.into_iter().map(|device| Found { camera: url(&device.id), device }))
+                found.extend(devices.into_iter().map(|device| Found { camera: url(&device.id), device }));
             }
             Err(why) if found.is_empty() => {
                 let remedy = "see docs/guides/cameras.md";
@@ -54,8 +51,7 @@ impl CamerasArgs {
             Err(why) => output::note(format_args!("GigE Vision and USB3 Vision cameras are left out: {why}")),
         }
         found.sort_by(|one, other| one.camera.cmp(&other.camera));
-        let format = if self.json { Format::Json } else { self.format.output };
-        format.write(listing(&found), &serde_json::json!({"cameras": found}))?;
+        self.format.output.write(listing(&found), &serde_json::json!({"cameras": found}))?;
         Ok(Exit::Ok)
     }
 }

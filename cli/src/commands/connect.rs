@@ -23,22 +23,25 @@ use crate::{
     member::{AddressFile, state_directory},
 };
 
+/// Their heading in a help text.
+const CONNECTION: &str = "Connection";
+
 /// The flags of every command that talks to a running cluster.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
     settings: SettingsArgs,
     /// The identity directory [default: that of the local member]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = CONNECTION)]
     identity: Option<PathBuf>,
     /// The identity as a pair of files: the certificate, followed by the CA certificates
-    #[arg(long, value_name = "FILE", requires = "key", conflicts_with = "identity")]
+    #[arg(long, value_name = "FILE", requires = "key", conflicts_with = "identity", help_heading = CONNECTION)]
     cert: Option<PathBuf>,
     /// The private key for --cert
-    #[arg(long, value_name = "FILE", requires = "cert")]
+    #[arg(long, value_name = "FILE", requires = "cert", help_heading = CONNECTION)]
     key: Option<PathBuf>,
     /// A member to connect to, HOST or HOST:PORT; repeatable [default: the local member and the seeds in the settings]
-    #[arg(long, value_name = "ADDR", value_parser = with_port)]
+    #[arg(long, value_name = "ADDR", value_parser = with_port, help_heading = CONNECTION)]
     connect: Vec<String>,
 }
 

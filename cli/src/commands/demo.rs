@@ -28,6 +28,12 @@ pub(crate) struct DemoArgs {
     /// Write the report as one JSON object; combine with --exit in scripts
     #[arg(long)]
     json: bool,
+    /// Add tables of the models, nodes and latencies to the report, and commands to try
+    #[arg(short, long)]
+    verbose: bool,
+    /// Connect the members by a seed address, without multicast
+    #[arg(long)]
+    no_mdns: bool,
 }
 
 /// Below the help text.
@@ -42,8 +48,16 @@ part lacks its verdict or its record.";
 
 /// Runs the demo.
 pub(crate) fn run(args: DemoArgs) -> Outcome {
-    let DemoArgs { http, seconds, onnxruntime, exit, json } = args;
-    demo::run(&Options { length: Duration::from_secs(seconds), http, onnxruntime, exit, json })
+    let DemoArgs { http, seconds, onnxruntime, exit, json, verbose, no_mdns } = args;
+    demo::run(&Options {
+        length: Duration::from_secs(seconds),
+        http,
+        onnxruntime,
+        exit,
+        json,
+        verbose,
+        mdns: !no_mdns,
+    })
 }
 
 #[cfg(test)]

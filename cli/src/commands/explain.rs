@@ -1,19 +1,23 @@
 //! `lineside explain`: what an error's code means, and what to do.
 
+mod stations;
+
 use clap::Args;
 use lineside_gateway::status;
 use lineside_wire::{Executed, FaultCode};
 use serde::Serialize;
+use serde_json::json;
 
+use self::stations::StationRow;
 use crate::{
     exit::{Exit, Failure, Outcome},
-    output::{self, Format, FormatArgs, Table},
+    output::{FormatArgs, Table},
 };
 
 /// `lineside explain`.
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// A code such as MODEL_NOT_FOUND, or its number in JSON-RPC [default: all of them]
+    /// A code such as MODEL_NOT_FOUND, its number in JSON-RPC, or a station's error code or name [default: all of them]
     #[arg(allow_negative_numbers = true)]
     code: Option<String>,
     #[command(flatten)]
@@ -77,7 +81,7 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 23] = [
     (
         "TRIGGER_REJECTED",
         409,
-        "the station is busy, or a PLC triggers it",
+        "the station is busy, or a PLC or its camera triggers it",
         "treat the part as not OK; wait for each result",
     ),
     ("JOB_NOT_FOUND", 404, "unknown job id", "`lineside jobs` lists the jobs"),
@@ -209,29 +213,34 @@ fn rows() -> Vec<Row> {
 impl ExplainArgs {
     /// Explains one code, or lists all.
     pub(crate) fn run(self) -> Outcome {
-        let mut rows = rows();
-        if let Some(wanted) = &self.code {
-            let is_meant = |row: &Row| {
-                row.code.eq_ignore_ascii_case(wanted)
-                    || row.number.is_some_and(|number| number.to_string() == *wanted)
-            };
-            let wanted_code = wanted.to_uppercase();
-            let distance = |row: &&Row| strsim::damerau_levenshtein(row.code, &wanted_code);
-            let nearest = rows.iter().min_by_key(distance).filter(|row| distance(row) <= wanted.len() / 3);
+        let (mut rows, mut of_stations) = (rows(), stations::rows());
+        let Some(wanted) = &self.code else {
+            // Programs expect each element of the JSON to have an HTTP status.
+            self.format
+                .output
+                .write(format_args!("{}\n{}", table(&rows), stations::table(&of_stations)), &rows)?;
+            return Ok(Exit::Ok);
+        };
+        let names = rows.iter().map(|row| row.code).chain(of_stations.iter().map(|row| row.code));
+        let distance =
+            |name: &&str| strsim::damerau_levenshtein(&name.to_lowercase(), &wanted.to_lowercase());
+        let nearest = names.min_by_key(distance).filter(|name| distance(name) <= wanted.len() / 3);
+        let is_meant = |code: &str, number: Option<i32>| {
+            code.eq_ignore_ascii_case(wanted) || number.is_some_and(|number| number.to_string() == *wanted)
+        };
+        rows.retain(|row| is_meant(row.code, row.number));
+        // Two names are both a request's and a station's, and the case tells them apart.
+        let is_requests = rows.iter().any(|row| row.code == wanted);
+        of_stations.retain(|row| !is_requests && is_meant(row.code, Some(row.station_code.into())));
+        if rows.is_empty() && of_stations.is_empty() {
             let all = "`lineside explain` lists all";
-            let remedy =
-                nearest.map_or_else(|| all.to_owned(), |row| format!("did you mean {}? {all}", row.code));
-            rows.retain(is_meant);
-            if rows.is_empty() {
-                let what = format!("{wanted:?} is not an error code");
-                return Err(Failure::new(Exit::Usage, what, "", remedy));
-            }
+            let remedy = nearest.map_or_else(|| all.to_owned(), |name| format!("did you mean {name}? {all}"));
+            return Err(Failure::new(Exit::Usage, format!("{wanted:?} is not an error code"), "", remedy));
         }
-        match (self.format.output, &rows[..]) {
-            (Format::Json, _) => output::json(&rows)?,
-            (Format::Table, [row]) => output::data(text(row))?,
-            (Format::Table, rows) => output::data(table(rows))?,
-        }
+        let texts: String = rows.iter().map(text).chain(of_stations.iter().map(StationRow::text)).collect();
+        let all: Vec<_> =
+            rows.iter().map(|row| json!(row)).chain(of_stations.iter().map(|row| json!(row))).collect();
+        self.format.output.write(texts, &all)?;
         Ok(Exit::Ok)
     }
 }

@@ -4,6 +4,7 @@ mod change;
 mod check;
 mod compare;
 mod copies;
+mod dependents;
 mod hub;
 mod limits;
 mod list;

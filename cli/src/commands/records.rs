@@ -60,9 +60,6 @@ enum RecordsCommand {
 /// The flags of every command that reads records.
 #[derive(Debug, Args)]
 pub(super) struct CommonArgs {
-    /// The same as --output json
-    #[arg(long, conflicts_with = "output")]
-    json: bool,
     #[command(flatten)]
     pub(super) connect: ConnectArgs,
     #[command(flatten)]
@@ -71,7 +68,7 @@ pub(super) struct CommonArgs {
 
 impl CommonArgs {
     pub(super) const fn format(&self) -> Format {
-        if self.json { Format::Json } else { self.format.output }
+        self.format.output
     }
 
     /// Connects to a gateway, and runs the command.

@@ -60,9 +60,6 @@ enum StationsCommand {
 
 #[derive(Debug, Args)]
 struct CommonArgs {
-    /// The same as --output json
-    #[arg(long, conflicts_with = "output")]
-    json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -86,7 +83,7 @@ impl StationsArgs {
 
 impl CommonArgs {
     fn run(self, command: impl AsyncFnOnce(&Client, &MemberRow, Format) -> Outcome) -> Outcome {
-        let format = if self.json { Format::Json } else { self.format.output };
+        let format = self.format.output;
         self.connect.run(async move |client| command(client, &gateway(client).await?, format).await)
     }
 }
@@ -109,10 +106,16 @@ async fn stations(client: &Client, gateway: &MemberRow) -> Result<StationList, F
         .map_err(|error| not_answered(&error))
 }
 
+/// The stations, as far as a gateway tells. Without one, none runs.
+pub(super) async fn known(client: &Client) -> StationList {
+    let list = async { stations(client, &gateway(client).await?).await };
+    list.await.unwrap_or_default()
+}
+
 async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
     let list = stations(client, gateway).await?;
     let problems = problems(&list);
-    format.write(listing(&list, &problems), &list)?;
+    format.write(output::pasteable(listing(&list, &problems)), &list)?;
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
 }
 

@@ -44,7 +44,7 @@ impl StatusArgs {
             status.notes.extend(keys::ending(client.credentials().identity().trust().keys(), now));
             match output {
                 Format::Json => output::json(&status)?,
-                Format::Table => output::data(status.text())?,
+                Format::Table => output::data(output::pasteable(status.text()))?,
             }
             Ok(if status.degraded { Exit::Degraded } else { Exit::Ok })
         })

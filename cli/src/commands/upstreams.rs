@@ -35,9 +35,6 @@ pub(crate) struct UpstreamsArgs {
     #[arg(long, value_name = "NAME")]
     #[expect(clippy::option_option, reason = "clap's type of a flag with an optional value")]
     check: Option<Option<String>>,
-    /// The same as --output json
-    #[arg(long, conflicts_with = "output")]
-    json: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -79,8 +76,8 @@ struct GatewayChecks {
 impl UpstreamsArgs {
     /// Lists or checks the upstreams.
     pub(crate) fn run(self) -> Outcome {
-        let Self { check, json, connect, format } = self;
-        let format = if json { Format::Json } else { format.output };
+        let Self { check, connect, format } = self;
+        let format = format.output;
         connect.run_for(check.is_some().then_some(method::UPSTREAMS_CHECK), async move |client| {
             let rows = members(client).await?.members;
             let gateways: Vec<_> = rows.iter().filter(|row| is_gateway(row)).collect();

@@ -46,18 +46,28 @@ impl Discovery {
 pub(super) async fn start(
     cluster: &mut LocalCluster,
     http: SocketAddr,
+    mdns: bool,
     progress: &mut Progress,
 ) -> Result<Discovery, LabError> {
-    for name in NODES.into_iter().chain([GATEWAY]) {
-        cluster.launch(Start { http, ..Start::new(name) })?;
-    }
     progress.step("starting three nodes and a gateway");
+    let mut seeds = Vec::new();
+    for name in NODES.into_iter().chain([GATEWAY]) {
+        cluster.launch(Start { http, mdns, seeds: seeds.clone(), ..Start::new(name) })?;
+        if !mdns && seeds.is_empty() {
+            cluster.up(name).await?;
+            seeds.extend(cluster.addresses(name).map(|addresses| addresses.members));
+        }
+    }
     cluster.all_up().await?;
-    progress.step("waiting until they have found each other by mDNS");
-    let mut discovery = Discovery::Mdns;
-    if !cluster.forms_within(MDNS_WITHIN).await? {
-        discovery = Discovery::Seeds;
-        join_by_seed(cluster, http, progress).await?;
+    let mut discovery = if mdns { Discovery::Mdns } else { Discovery::Seeds };
+    if mdns {
+        progress.step("waiting until they have found each other by mDNS");
+        if !cluster.forms_within(MDNS_WITHIN).await? {
+            discovery = Discovery::Seeds;
+            join_by_seed(cluster, http, progress).await?;
+        }
+    }
+    if discovery == Discovery::Seeds {
         progress.step("waiting until they have found each other by the seed");
         if !cluster.forms_within(SEEDS_WITHIN).await? {
             return Err(cluster.not_formed("the members do not find each other, by mDNS or by a seed").await);

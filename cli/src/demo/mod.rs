@@ -74,6 +74,10 @@ pub(crate) struct Options {
     pub(crate) exit: bool,
     /// Whether the report is one JSON object.
     pub(crate) json: bool,
+    /// Whether the report has its tables.
+    pub(crate) verbose: bool,
+    /// Whether the members try mDNS first.
+    pub(crate) mdns: bool,
 }
 
 /// Runs the demo. The exit code says whether every request had its right answer.
@@ -121,7 +125,7 @@ async fn show(
     progress: &mut Progress,
 ) -> Outcome {
     let start = Instant::now();
-    let discovery = formation::start(cluster, options.http, progress).await?;
+    let discovery = formation::start(cluster, options.http, options.mdns, progress).await?;
     let took = start.elapsed().as_secs_f64();
     progress.stage(format_args!("3 nodes and a gateway are up ({}, {took:.1} s)", discovery.as_str()));
     let (gateway, http) = cluster.gateway_addresses(GATEWAY)?;
@@ -155,7 +159,7 @@ async fn show(
         output::json(&report.json())?;
     } else {
         text::show(cluster, progress).await;
-        output::data(&report)?;
+        output::data(if options.verbose { report.to_string() } else { report.brief() })?;
     }
     Ok(if report.is_clean() { Exit::Ok } else { Exit::Failure })
 }
@@ -247,7 +251,10 @@ async fn report(
 async fn stay(cluster: &mut LocalCluster, line: &mut Line, stop: &mut Stop, progress: &mut Progress) {
     // Not in the report, since a script may keep that.
     match login::link(cluster).await {
-        Ok(link) => progress.stage(format_args!("parts keep coming; to see them, log in once at {link}")),
+        Ok(link) => {
+            progress
+                .stage(format_args!("parts keep coming until Ctrl-C; to see them, log in once at {link}"));
+        }
         Err(error) => progress.stage(format_args!("there is no login link: {error:#}")),
     }
     let mut running = pin!(line.keep_running().fuse());

@@ -246,6 +246,21 @@ impl Report {
         table
     }
 
+    /// Three lines of results. If anything has failed, the whole report.
+    pub(super) fn brief(&self) -> String {
+        if !self.is_clean() {
+            return self.to_string();
+        }
+        let (requests, node, Shift { parts, ok, nok, .. }) =
+            (self.tally.requests(), self.loss.node, &self.station);
+        let overflow = self.overflow.requests;
+        format!(
+            "\n{requests} requests got their right response, though the node {node} was killed meanwhile\n\
+             {parts} trays got their right verdict and record, from a camera to a PLC: {ok} OK, {nok} NOK\n\
+             {overflow} requests at once overflowed to a second site, and none failed\n"
+        )
+    }
+
     fn verdict(&self) -> String {
         let Tally { correct, wrong, lost, failovers, .. } = &self.tally;
         let requests = self.tally.requests();
@@ -446,6 +461,14 @@ mod tests {
             assert!(text.contains(part), "{part}\n{text}");
         }
         assert!(report(true).to_string().contains("The demo exits now."));
+    }
+
+    #[test]
+    fn the_brief_report_has_three_lines_and_hides_no_failure() {
+        let mut report = report(true);
+        assert_eq!(report.brief().trim().lines().count(), 3);
+        report.pipeline.failures.push("good.png is OK, not NOK".into());
+        assert_eq!(report.brief(), report.to_string());
     }
 
     #[test]

@@ -7,10 +7,11 @@ mod table;
 use std::{
     fmt::Display,
     io::{self, Write as _},
-    sync::Once,
+    sync::{Once, OnceLock},
 };
 
 use anyhow::Context as _;
+use clap::{Arg, ArgAction};
 
 pub(crate) use progress::Progress;
 pub(crate) use relative::{ago, ahead, percent, time_us, until, utc};
@@ -28,9 +29,11 @@ pub(crate) enum Format {
 
 /// The choice of a format, for every command that lists.
 #[derive(Clone, Copy, Debug, clap::Args)]
+#[command(arg = Arg::new("json").long("json").action(ArgAction::SetTrue).conflicts_with("output").help("The same as --output json"))]
 pub(crate) struct FormatArgs {
     /// The output format
     #[arg(short, long = "output", value_enum, default_value_t, value_name = "FORMAT")]
+    #[arg(default_value_if("json", "true", "json"))]
     pub(crate) output: Format,
 }
 
@@ -91,9 +94,22 @@ pub(crate) fn json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     data(format_args!("{text}\n"))
 }
 
+static COMPLETE_COMMANDS: OnceLock<fn(&str) -> String> = OnceLock::new();
+
+/// Sets what [`pasteable`] does. Only the command line's parser knows which command takes which flags.
+pub(crate) fn complete_commands_by(complete: fn(&str) -> String) {
+    _ = COMPLETE_COMMANDS.set(complete);
+}
+
+/// A text whose commands reach the same cluster as this one did.
+pub(crate) fn pasteable(text: impl Display) -> String {
+    let text = text.to_string();
+    COMPLETE_COMMANDS.get().map_or_else(|| text.clone(), |complete| complete(&text))
+}
+
 /// Writes a line for the person at the keyboard to stderr; if nobody is there, it is lost.
 pub(crate) fn note(text: impl Display) {
-    let _closed = writeln!(io::stderr().lock(), "{text}");
+    let _closed = writeln!(io::stderr().lock(), "{}", pasteable(text));
 }
 
 /// The line that goes with the times and rates of an unoptimised binary. `None` in an optimised one.

@@ -1,6 +1,6 @@
 //! `lineside models load` and `models unload`.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use futures_util::future::join_all;
@@ -13,7 +13,11 @@ use lineside_wire::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::super::connect::{ConnectArgs, label, not_answered, select};
+use super::{
+    super::connect::{ConnectArgs, label, not_answered, select},
+    dependents::Change,
+    versions::serving,
+};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table},
@@ -73,6 +77,19 @@ pub(super) fn change(method: &'static str, args: ChangeArgs) -> Outcome {
         match output {
             Format::Json => output::json(&changed)?,
             Format::Table => output::data(changes(&changed))?,
+        }
+        if method == method::MODELS_UNLOAD {
+            let is_unloaded = |row: &MemberRow, own: ModelVersion| {
+                version.is_none_or(|version| version == own)
+                    && changed.iter().any(|outcome| outcome.ok && outcome.node == row.node)
+            };
+            let before = || serving(&list.members, &model);
+            let left: BTreeSet<_> =
+                before().filter(|(row, own)| !is_unloaded(row, *own)).map(|(_, own)| own).collect();
+            let out = before().map(|(_, own)| own).filter(|own| !left.contains(own)).collect();
+            Change { model: &model, out: &out, serving: left.last().copied(), lost: None }
+                .warn(client, &list.members)
+                .await;
         }
         Ok(exit(&changed, !node.is_empty()))
     })

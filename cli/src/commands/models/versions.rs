@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
-use lineside_distribution::pipelines_using;
 use lineside_member::push_targets;
 use lineside_mesh::Destination;
+use lineside_node::Capabilities;
 use lineside_wire::{
     DesiredModel, DesiredParams, DesiredResult, MemberRow, ModelInfo, ModelName, ModelState, ModelVersion,
     RemoveParams, RemoveResult, RollbackParams, RollbackResult, RolloutState, VersionState, method,
@@ -14,7 +14,10 @@ use lineside_wire::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
-use super::super::connect::{ConnectArgs, label, members, not_answered};
+use super::{
+    super::connect::{ConnectArgs, label, members, not_answered},
+    dependents::Change,
+};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table, first, utc},
@@ -92,7 +95,7 @@ impl RemoveArgs {
                 let is_loading = |(_, own): (_, &ModelInfo)| own.state == ModelState::Loading;
                 !serves_any(rows, &model, &removed) && !listed(rows, &model).any(is_loading)
             };
-            let (rows, _) = wait(client, RESPONSE_TIMEOUT, is_done).await?;
+            let (before, (rows, _)) = (rows, wait(client, RESPONSE_TIMEOUT, is_done).await?);
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
@@ -102,7 +105,7 @@ impl RemoveArgs {
                 )),
             }
             let serving: BTreeSet<_> = serving(&rows, &model).map(|(_, version)| version).collect();
-            warn_of_pipelines(&rows, &model, &removed, serving.last().copied());
+            warn_dependents(client, [&before, &rows], &model, &removed).await;
             let hint = if all || version.is_some() {
                 String::new()
             } else {
@@ -118,22 +121,22 @@ impl RemoveArgs {
     }
 }
 
-/// Names the pipelines that used versions which are `out` of service now. `serving` is the version that is left.
-fn warn_of_pipelines(
-    rows: &[MemberRow],
+/// Warns the dependents of versions that are `out` of service. `before` and `after` are the members around the change.
+async fn warn_dependents(
+    client: &Client,
+    [before, after]: [&[MemberRow]; 2],
     model: &ModelName,
     out: &BTreeSet<ModelVersion>,
-    serving: Option<ModelVersion>,
 ) {
-    let shared = rows.iter().filter_map(|row| row.member.as_ref()?.shared.as_deref());
-    for (pipeline, pinned) in pipelines_using(shared, model, out) {
-        let effect = match (pinned, serving) {
-            (Some(version), _) => format!("pins {model} version {version}, and cannot run without it"),
-            (None, Some(version)) => format!("uses {model}, and now runs its version {version}"),
-            (None, None) => format!("uses {model}, and cannot run without it"),
-        };
-        output::note(format_args!("warning: the pipeline {pipeline} {effect}"));
-    }
+    let newest = |rows: &[MemberRow], is_out: bool| {
+        let ready = listed(rows, model).map(|(_, own)| own).filter(|own| own.state == ModelState::Ready);
+        let ready = ready.filter(|own| out.contains(&own.version) == is_out);
+        ready.max_by_key(|own| own.version).map(Capabilities::of)
+    };
+    let lost = newest(after, false).zip(newest(before, true)).and_then(|(new, old)| new.lost_since(&old));
+    let serving =
+        serving(after, model).map(|(_, version)| version).filter(|version| !out.contains(version)).max();
+    Change { model, out, serving, lost }.warn(client, after).await;
 }
 
 impl VersionArgs {
@@ -182,7 +185,7 @@ impl RollbackArgs {
             let is_done = |rows: &[MemberRow]| {
                 serves_any(rows, &model, &BTreeSet::from([target])) && !serves_any(rows, &model, &out)
             };
-            let (rows, is_done) = wait(client, LOAD_TIMEOUT, is_done).await?;
+            let (before, (rows, is_done)) = (rows, wait(client, LOAD_TIMEOUT, is_done).await?);
             if !is_done {
                 return Err(Failure::new(
                     Exit::Failure,
@@ -194,7 +197,7 @@ impl RollbackArgs {
                     ),
                 ));
             }
-            warn_of_pipelines(&rows, &model, &out, Some(target));
+            warn_dependents(client, [&before, &rows], &model, &out).await;
             match format.output {
                 Format::Json => output::json(&result)?,
                 Format::Table => {
@@ -352,7 +355,7 @@ fn listed<'a>(
 }
 
 /// Those that serve, or would at a request.
-fn serving<'a>(
+pub(super) fn serving<'a>(
     rows: &'a [MemberRow],
     name: &'a ModelName,
 ) -> impl Iterator<Item = (&'a MemberRow, ModelVersion)> {

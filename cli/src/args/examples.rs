@@ -1,0 +1,60 @@
+//! The examples in the help of the main commands.
+
+/// Each is shown by the command that its words name, and by those above it.
+const EXAMPLES: [&str; 21] = [
+    "up --models ./models",
+    "node --models ./models --seed 10.0.0.5",
+    "gateway --http 0.0.0.0:8080",
+    "demo --exit",
+    "config check plant.toml",
+    "config push plant.toml",
+    "models push weld.onnx",
+    "models teach caps --good good/ --bad bad/",
+    "models rollback weld",
+    "infer surface-defects part.png",
+    "run talk Hello",
+    "status --json",
+    "stations trigger press-1 --part 4711",
+    "stations watch press-1",
+    "records --station press-1 --verdict nok",
+    "records export csv --to parts.csv",
+    "token create",
+    "keys create --name camera-7 --model weld",
+    "login",
+    "explain 17",
+    "drain edge-2",
+];
+
+pub(super) fn added_to(command: clap::Command) -> clap::Command {
+    add(command, "")
+}
+
+fn add(command: clap::Command, path: &str) -> clap::Command {
+    command.mut_subcommands(|sub| {
+        let path = format!("{path}{} ", sub.get_name());
+        let own = EXAMPLES.iter().filter(|example| format!("{example} ").starts_with(&path));
+        let lines: Vec<_> = own.map(|example| format!("  lineside {example}")).collect();
+        if lines.is_empty() {
+            return sub;
+        }
+        let before = sub.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        add(sub, &path).after_help(format!("{before}Examples:\n{}", lines.join("\n")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::{super::Cli, *};
+
+    #[test]
+    fn each_example_is_a_command_and_is_shown_by_it() {
+        for example in EXAMPLES {
+            let words = || ["lineside"].into_iter().chain(example.split(' '));
+            Cli::try_parse_from(words()).unwrap_or_else(|error| panic!("{example}: {error}"));
+            let help = Cli::described().try_get_matches_from(words().chain(["--help"])).unwrap_err();
+            assert!(help.to_string().contains(example), "{help}");
+        }
+    }
+}
