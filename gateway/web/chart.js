@@ -32,6 +32,16 @@ const BAR_HEIGHT_MIN = 1.5;
 /** @param {Layer[]} layers */
 const sums = (layers) => (layers[0]?.values ?? []).map((_, at) => layers.reduce((sum, { values }) => sum + values[at], 0));
 
+/** Fewest bars of a chart: one minute of parts must not fill it. */
+const BARS_MIN = 10;
+
+/** The layers without the empty bars at their start. @param {Layer[]} layers @returns {Layer[]} */
+export function fitted(layers) {
+  const all = sums(layers);
+  const from = Math.max(0, Math.min(all.findIndex((sum) => sum > 0), all.length - BARS_MIN));
+  return layers.map((layer) => ({ ...layer, values: layer.values.slice(from) }));
+}
+
 /** Stacked bars, the first layer lowest. @param {Layer[]} layers @param {number} [top] The value at the upper edge. @param {import("./dom.js").Child} [more] */
 export function bars(layers, top = Math.max(1, ...sums(layers)), more = null) {
   const stacked = sums(layers).map(() => 0);

@@ -1,10 +1,14 @@
 /** What is wrong, since when, and what mends it: pure, from the news. */
 
+import { folded } from "./alarms.js";
+
 /**
  * @typedef {"good" | "warn" | "bad" | "idle"} Level
- * @typedef {{level: Level, what: string, why?: string, command?: string, at?: string, short?: string, covers?: string}} Finding
+ * @typedef {{level: Level, what: string, why?: string, command?: string, at?: string, short?: string, covers?: string,
+ *   station?: string, model?: string, details?: string[], stations?: string[], word?: string, load?: string, covered?: string[]}} Finding
  * `short` is what is read aloud, where the rest changes all the time.
  * `covers` names the diagnostic of the gateway that a finding says in the reader's language.
+ * An alarm about `stations` has a `word` for its cause, the `details` and models that it has `covered`, and may offer to `load` one.
  */
 
 /** A certificate that ends sooner than this was not renewed in time: renewal is due at half of its life. */
@@ -125,10 +129,10 @@ export function findings(news, { t, time, until, share }, now) {
     const activity = news.activity[name];
     const { word, reason } = modelState(versions, activity);
     if (word === "notServed") {
-      found.push({ level: "bad", what: t.modelMissing(name), why: reason, command: `lineside models ${quoted(name)}`, covers: `unserved/${name}` });
+      found.push({ level: "bad", what: t.modelMissing(name), why: reason, model: name, command: `lineside models ${quoted(name)}`, covers: `unserved/${name}` });
     } else if (word === "failing" && activity) {
       const part = share(activity.failed_now / activity.calls_now);
-      found.push({ level: "bad", what: t.modelFails(name, part), why: t.modelFailsWhy, short: `${name}: ${t.failing}` });
+      found.push({ level: "bad", what: t.modelFails(name, part), why: t.modelFailsWhy, model: name, short: `${name}: ${t.failing}` });
     }
   }
   if (news.members && !rows.some((row) => isPresent(row) && row.role === "node")) {
@@ -139,20 +143,26 @@ export function findings(news, { t, time, until, share }, now) {
   for (const diagnostic of news.diagnostics.filter(needsAttention)) {
     const { about, member, model, message } = diagnostic;
     if (covered.has(`${about}/${member ?? model ?? ""}`)) continue;
-    found.push({ level: levelOf(diagnostic), what: qualityHeading(diagnostic, news.parts, t) ?? heading(diagnostic, t), why: message, at: member });
+    found.push({ level: levelOf(diagnostic), what: qualityHeading(diagnostic, news.parts, t) ?? heading(diagnostic, t), why: message, at: member, model, station: stationOf(diagnostic) ?? warnedRow(diagnostic, news.parts)?.station });
   }
+  const states = new Map([...byName(news.models)].filter(([, versions]) => !versions.some(serves)).map(([name, versions]) => [name, modelState(versions)]));
+  const unserved = new Map([...states].map(([name, { reason }]) => [name, reason ?? ""]));
   // Sorting keeps the order of what is as bad.
-  return found.sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
+  return folded(found, unserved, (model) => states.get(model)?.word === "unloaded", t).sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
 }
 
 /** A diagnostic has a field for the model, but names its station only in the text. @param {import("./live.js").Diagnostic} diagnostic */
 export const stationOf = ({ message }) => /^station ([^\s:]+):/.exec(message)?.[1];
 
+/** The parts that a warning about quality is about. @param {import("./live.js").Diagnostic} diagnostic @param {import("./live.js").PartCounts[]} parts */
+function warnedRow({ about, model, message }, parts) {
+  const rows = parts.filter((row) => about === "quality" && row.model === model && row.warning);
+  return rows.find(({ station }) => station && message.split(/[^\w.-]+/).includes(station)) ?? rows.find(({ station }) => !station);
+}
+
 /** @param {import("./live.js").Diagnostic} diagnostic @param {import("./live.js").PartCounts[]} parts @param {import("./en.js").Texts} t */
-function qualityHeading({ about, model, message }, parts, t) {
-  if (about !== "quality") return undefined;
-  const rows = parts.filter((row) => row.model === model && row.warning);
-  const row = rows.find(({ station }) => station && message.split(/[^\w.-]+/).includes(station)) ?? rows.find(({ station }) => !station);
+function qualityHeading(diagnostic, parts, t) {
+  const row = warnedRow(diagnostic, parts);
   return row?.warning && `${row.station ?? row.model}: ${t.warnings[row.warning] ?? t.attention}`;
 }
 

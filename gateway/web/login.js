@@ -3,6 +3,7 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
+import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
@@ -60,15 +61,22 @@ function closed({ target }) {
   if (link.needsKey && dialog.isConnected && !dialog.open) dialog.showModal();
 }
 
+/** @param {string} secret */
+function logInEverywhere(secret) {
+  logIn(secret);
+  tellTabs({ key: secret });
+}
+
 /** @param {SubmitEvent} event */
 function submitKey(event) {
-  logIn(formData(event).key);
+  logInEverywhere(formData(event).key);
   closeDialog(event);
 }
 
 /** Ends the session at the gateway. The reload drops all that the key let the page see. */
 async function logOut() {
   await Promise.race([call("auth.logout").catch(() => {}), new Promise((resolve) => setTimeout(resolve, LOGOUT_TIMEOUT))]);
+  tellTabs({ ended: key() });
   logIn("");
   location.reload();
 }
@@ -78,7 +86,7 @@ export function takeLogin() {
   const [, kind, secret] = /^#(login|code)=([\w-]+)$/.exec(location.hash) ?? [];
   if (!kind) return false;
   history.replaceState(null, "", location.pathname + location.search);
-  if (kind === "login") logIn(secret);
+  if (kind === "login") logInEverywhere(secret);
   else redeem(secret);
   return true;
 }
@@ -87,7 +95,7 @@ export function takeLogin() {
 async function redeem(code) {
   try {
     const response = await ask("/v1/login", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify({ code }) }, "");
-    logIn((await response.json()).key);
+    logInEverywhere((await response.json()).key);
     setAsking(false);
   } catch (error) {
     isAsking = true;

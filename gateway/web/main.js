@@ -5,7 +5,7 @@ import { h, show } from "./dom.js";
 import { isPresent, machineState } from "./health.js";
 import * as jobs from "./jobs.js";
 import * as keys from "./keys.js";
-import { changed, connect, link, may, news, now, onNews, watch } from "./live.js";
+import { changed, connect, key, link, logIn, may, news, now, onNews, watch } from "./live.js";
 import { account, loginDialog, takeLogin } from "./login.js";
 import * as machines from "./machines.js";
 import * as models from "./models.js";
@@ -13,6 +13,8 @@ import * as overview from "./overview.js";
 import * as parts from "./parts.js";
 import * as requests from "./requests.js";
 import { sweep } from "./resource.js";
+import * as stations from "./stations.js";
+import { shareLogin } from "./tabs.js";
 import * as upstreams from "./upstreams.js";
 import { dismissConfirmation } from "./widgets.js";
 import { exact, t } from "./words.js";
@@ -20,6 +22,7 @@ import { exact, t } from "./words.js";
 /** @type {Record<string, {title: string, view: (rest: string, query: Record<string, string>) => import("./dom.js").Child, isListed?: () => boolean}>} */
 const VIEWS = {
   overview: { title: t.overview, view: () => overview.view(false) },
+  stations: { title: t.stations, view: stations.view, isListed: stations.exist },
   parts: { title: t.parts, view: parts.view },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
@@ -187,5 +190,13 @@ setInterval(() => {
   watch();
   changed();
 }, 1000);
-if (!takeLogin()) connect();
+/** @param {string} shared */
+function takeShared(shared) {
+  logIn(shared);
+  // The reload drops all that the key let the page see.
+  if (!shared) location.reload();
+}
+// A link connects by itself, and so does a key from another tab.
+const [hasLink, hadKey] = [takeLogin(), Boolean(key())];
+shareLogin(key, takeShared).then(() => !hasLink && (hadKey || !key()) && connect());
 draw();

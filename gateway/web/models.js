@@ -1,6 +1,7 @@
 /** Models: what there is, how each runs and where, and trying it. */
 
 import { shape } from "./chart.js";
+import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { byName, isPresent, modelState, serves } from "./health.js";
 import { call, changed, link, may, news } from "./live.js";
@@ -10,7 +11,7 @@ import { trend } from "./trend.js";
 import { tryIt } from "./try.js";
 import { isArriving, samplesOffer, uploadResult, uploader } from "./upload.js";
 import { versions as versionTable } from "./versions.js";
-import { facts, state, trouble } from "./widgets.js";
+import { confirmButton, confirmation, facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
 
 const { t } = words;
@@ -92,6 +93,8 @@ function details(name, versions) {
   const { level, word, reason } = modelState(versions, news.activity[name], news.diagnostics);
   const { info, error } = shown;
   const isServed = versions.some(serves);
+  const users = may("models.unload") && isServed ? dependents(name) : [];
+  const unload = () => change("models.unload");
   return [
     h("p", { class: "back" }, h("a", { href: "#models" }, "← ", t.models)),
     h(
@@ -103,9 +106,10 @@ function details(name, versions) {
         "span",
         { class: "actions" },
         may("models.load") && !isServed && h("button", { key: "change", class: "main", disabled: shown.isBusy, onclick: () => change("models.load") }, t.loadModel),
-        may("models.unload") && isServed && h("button", { key: "change", class: "quiet", disabled: shown.isBusy, onclick: () => change("models.unload") }, t.unloadModel),
+        may("models.unload") && isServed && (users?.length ? confirmButton("unload", t.unloadModel) : h("button", { key: "change", class: "quiet", disabled: shown.isBusy || !users, onclick: unload }, t.unloadModel)),
       ),
     ),
+    Boolean(users?.length) && confirmation("unload", t.unloadAsk(name, users?.join(", ") ?? ""), t.unloadModel, unload),
     uploadResult(name),
     reason && h("p", { class: "finding" }, reason),
     areMissedDefectsUnknown(name) && h("p", { class: "finding" }, t.missedDefectsUnknown),
@@ -175,15 +179,18 @@ async function change(method) {
   const { name } = shown;
   Object.assign(shown, { isBusy: true, changes: undefined });
   changed();
-  let changes;
-  try {
-    const { nodes } = await call(method, { model: name });
-    const failed = nodes.find((/** @type {any} */ one) => !one.done && !one.absent);
-    changes = failed && { message: `${failed.name}: ${failed.reason}` };
-  } catch (error) {
-    changes = error;
-  }
+  const changes = await changeModel(method, name);
   // Another model may be shown by now.
   if (shown.name === name) Object.assign(shown, { isBusy: false, state: "", changes });
   changed();
+}
+
+/** Loads or unloads a model on all its nodes, and resolves to the first error. @param {string} method @param {string} model */
+export async function changeModel(method, model) {
+  try {
+    const failed = (await call(method, { model })).nodes.find((/** @type {any} */ one) => !one.done && !one.absent);
+    return failed && { message: `${failed.name}: ${failed.reason}` };
+  } catch (error) {
+    return error;
+  }
 }

@@ -1,14 +1,17 @@
 /** Overview: what is wrong and what mends it, then the busy stations and models, then the idle ones. */
 
-import { bars, shape } from "./chart.js";
+import { kindOf } from "./alarms.js";
+import { bars, fitted, shape } from "./chart.js";
 import { h } from "./dom.js";
 import { byName, findings, isPresent, modelState, total } from "./health.js";
-import { call, key, link, may, news, now } from "./live.js";
+import { call, changed, key, link, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
+import { changeModel } from "./models.js";
 import { getRecords, partsLink, tile, unreachable } from "./records.js";
 import { resource } from "./resource.js";
+import { stationLink } from "./stations.js";
 import { layersOf, requestLayers } from "./trend.js";
-import { areMissedDefectsUnknown } from "./tasks.js";
+import { areMissedDefectsUnknown, stepsOf } from "./tasks.js";
 import { samplesOffer, uploader } from "./upload.js";
 import { command, trouble } from "./widgets.js";
 import * as words from "./words.js";
@@ -36,10 +39,13 @@ const EVERY = 3000;
 const RANKS = { bad: 0, warn: 1, good: 2, idle: 3 };
 
 /**
- * A station or a model. `word` says what is wrong with it, if anything is.
- * @typedef {{name: string, model: string, isStation: boolean, level: import("./health.js").Level, word?: string,
+ * A station with its models, or a model. `word` says what is wrong with it, if anything is.
+ * @typedef {{name: string, models: string[], isStation: boolean, level: import("./health.js").Level, word?: string,
  *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean}} Subject
  */
+
+/** The load that an alarm's button has started. @type {{model?: string, isBusy?: boolean, error?: unknown}} */
+let loading = {};
 
 /** What somebody has to know. @returns {import("./health.js").Finding[]} */
 export function troubles() {
@@ -50,9 +56,10 @@ export function troubles() {
 
 /** @param {boolean} isWall */
 export function view(isWall) {
-  const [worst, ...others] = troubles();
+  const found = troubles();
+  const [worst, ...others] = found;
   const models = byName(news.models);
-  const subjects = [...stationSubjects(), ...[...models].flatMap(modelSubject)].sort(byTrouble);
+  const subjects = subjectsOf(models, found).sort(byTrouble);
   const busy = subjects.filter((one) => one.isBusy);
   const idle = subjects.filter((one) => !one.isBusy);
   const shown = busy.slice(0, isWall ? WALL_CARDS_MAX : undefined);
@@ -89,40 +96,76 @@ function verdict(worst, models) {
 }
 
 /** @param {import("./health.js").Finding} finding @param {string} heading */
-function told({ what, why, command: mends }, heading) {
-  return [h(heading, null, what), why && h("p", null, why), mends && command(mends)];
+function told({ what, why, command: mends, details = [], stations = [], load }, heading) {
+  return [
+    h(heading, null, what),
+    why && h("p", null, why),
+    mends && command(mends),
+    stations.length > 0 &&
+      h(
+        "div",
+        { class: "actions" },
+        load && may("models.load") && h("button", { class: "main", disabled: loading.isBusy, onclick: () => loadModel(load) }, t.loadNamed(load)),
+        h("a", { class: "button", href: stations.length === 1 ? stationLink(stations[0]) : "#stations" }, stations.length === 1 ? t.showStation : t.stations),
+      ),
+    trouble(loading.model === load && loading.error),
+    details.length > 0 && h("details", null, h("summary", null, t.details), h("ul", { class: "small", lang: "en" }, details.map((text) => h("li", null, text)))),
+  ];
+}
+
+/** @param {string} model */
+async function loadModel(model) {
+  const own = (loading = /** @type {typeof loading} */ ({ model, isBusy: true }));
+  changed();
+  own.error = await changeModel("models.load", model);
+  own.isBusy = false;
+  changed();
 }
 
 /** Parts of the last minutes. @param {import("./live.js").PartCounts} parts */
 const partCount = ({ ok, nok, unsure, error }, minutes = 60) => total([ok, nok, unsure, error].map((counts) => total(counts.slice(-minutes))));
 
-/** @returns {Subject[]} */
-function stationSubjects() {
-  const rows = news.parts.filter((row) => row.station);
-  // The feed has the counts, but not a camera or a PLC that fails.
-  const list = rows.length > 0 ? resource("stations", EVERY, () => call("stations.list")).data : undefined;
-  return rows.map((parts) => {
-    const name = parts.station ?? "";
-    const hasProblems = list?.stations.some((/** @type {any} */ one) => one.name === name && one.problems.length > 0);
-    const word = hasProblems ? t.attention : parts.warning && t.warnings[parts.warning];
-    const level = hasProblems ? "bad" : word ? "warn" : "good";
-    return { name, model: parts.model, isStation: true, level, word, parts, isBusy: Boolean(word) || partCount(parts, BUSY_MINUTES) > 0 };
+/**
+ * A station's card stands for its models too, and that of a busy pipeline for its steps. An alarm stands for the models at fault.
+ * @param {Map<string, import("./live.js").Model[]>} models @param {import("./health.js").Finding[]} found
+ */
+function subjectsOf(models, found) {
+  const [stations, all] = [stationSubjects(found), [...models].map(modelSubject)];
+  const ofStations = stations.flatMap((station) => station.models);
+  const steps = [...stations, ...all].filter((one) => one.isBusy).flatMap((one) => one.models.flatMap(stepsOf));
+  const covered = found.flatMap((finding) => finding.covered ?? []);
+  /** @param {Subject} model */
+  const isShownElsewhere = ({ name, level, isBusy }) => covered.includes(name) || (level === "good" && (ofStations.includes(name) || (steps.includes(name) && !isBusy)));
+  return [...stations, ...all.filter((model) => !isShownElsewhere(model))];
+}
+
+/** @param {import("./health.js").Finding[]} found @returns {Subject[]} */
+function stationSubjects(found) {
+  const names = new Set(news.parts.flatMap((row) => row.station ?? []));
+  // A member tells the others only its first few problems.
+  const list = names.size > 0 ? resource("stations", EVERY, () => call("stations.list")).data : undefined;
+  return [...names].map((name) => {
+    const rows = news.parts.filter((row) => row.station === name);
+    const sum = (/** @type {"ok" | "nok" | "unsure" | "error"} */ verdict) => rows[0][verdict].map((_, at) => total(rows.map((row) => row[verdict][at] ?? 0)));
+    const parts = { ...rows[0], ok: sum("ok"), nok: sum("nok"), unsure: sum("unsure"), error: sum("error") };
+    const problems = list?.stations.find((/** @type {any} */ one) => one.name === name)?.problems ?? [];
+    const cause = found.find((finding) => finding.stations?.includes(name))?.word ?? (problems.length > 0 && t.causes[kindOf(problems)]);
+    const word = cause || t.warnings[rows.find((row) => row.warning)?.warning ?? ""];
+    const level = cause ? "bad" : word ? "warn" : "good";
+    return { name, models: rows.map((row) => row.model), isStation: true, level, word, parts, isBusy: Boolean(word) || partCount(parts, BUSY_MINUTES) > 0 };
   });
 }
 
-/** @param {[string, import("./live.js").Model[]]} entry @returns {Subject[]} */
+/** @param {[string, import("./live.js").Model[]]} entry @returns {Subject} */
 function modelSubject([name, versions]) {
   const activity = news.activity[name];
   const { level, word } = modelState(versions, activity, news.diagnostics.filter((one) => one.about !== "quality"));
-  const rows = news.parts.filter((row) => row.model === name);
-  const all = rows.find((row) => !row.station);
-  const ofStations = total(rows.filter((row) => row.station).map((row) => partCount(row, BUSY_MINUTES)));
-  const parts = all && (all.warning || partCount(all, BUSY_MINUTES) > ofStations) ? all : undefined;
-  const subject = { name, model: name, isStation: false, parts, activity };
-  if (level !== "good") return [{ ...subject, level, word: /** @type {Record<string, any>} */ (t)[word], isBusy: level !== "idle" }];
-  if (parts?.warning) return [{ ...subject, level: "warn", word: t.warnings[parts.warning], isBusy: true }];
-  // The cards of its stations say all about a model that has no other parts.
-  return !parts && ofStations > 0 ? [] : [{ ...subject, level, isBusy: Boolean(parts) || activity?.calls_now > 0 }];
+  const all = news.parts.find((row) => row.model === name && !row.station);
+  const parts = all && (all.warning || partCount(all, BUSY_MINUTES) > 0) ? all : undefined;
+  const subject = { name, models: [name], isStation: false, parts, activity };
+  if (level !== "good") return { ...subject, level, word: /** @type {Record<string, any>} */ (t)[word], isBusy: level !== "idle" };
+  if (parts?.warning) return { ...subject, level: "warn", word: t.warnings[parts.warning], isBusy: true };
+  return { ...subject, level, isBusy: Boolean(parts) || activity?.calls_now > 0 };
 }
 
 /** What needs somebody first; within that a card keeps its place. @param {Subject} a @param {Subject} b */
@@ -135,32 +178,36 @@ const columns = (cards) => String(Math.max(1, Math.min(cards, Math.ceil(Math.sqr
 const modelLink = (model) => `#models/${encodeURIComponent(model)}`;
 
 /** @param {Subject} subject */
-const linkOf = ({ name, isStation }) => (isStation ? partsLink({ station: name }) : modelLink(name));
+const linkOf = ({ name, isStation }) => (isStation ? stationLink(name) : modelLink(name));
 
 /** @param {Subject} subject */
 const chip = (subject) => h("li", { key: linkOf(subject) }, h("a", { href: linkOf(subject) }, shape(subject.level), subject.name, subject.word && h("small", null, subject.word)));
 
 /** @param {Subject} subject @param {boolean} hasImages */
 function card(subject, hasImages) {
-  const { name, model, isStation, level, word, parts, activity } = subject;
+  const { name, models, isStation, level, word, parts, activity } = subject;
+  const layers = fitted(parts ? layersOf(parts) : requestLayers(activity));
+  /** @param {string} label @param {string[]} names */
+  const links = (label, names) => names.length > 0 && h("span", { class: "small" }, label, " ", names.map((model, at) => [at > 0 && ", ", h("a", { href: modelLink(model) }, model)]));
   return h(
     "article",
-    { key: `${linkOf(subject)} ${model}`, class: `card ${level}`, "aria-label": name },
+    { key: linkOf(subject), class: `card ${level}`, "aria-label": name },
     h(
       "div",
       { class: "head" },
       h("h2", null, shape(level), h("a", { href: linkOf(subject) }, name)),
       word && h("strong", null, word),
-      isStation && h("span", { class: "small" }, t.station, " · ", h("a", { href: modelLink(model) }, model)),
+      isStation && links(`${t.station} ·`, models),
+      links(`${t.steps}:`, [...new Set(models.flatMap(stepsOf))]),
     ),
-    areMissedDefectsUnknown(model) && h("p", { class: "small" }, t.missedDefectsUnknown),
+    models.some(areMissedDefectsUnknown) && h("p", { class: "small" }, t.missedDefectsUnknown),
     h(
       "div",
       { class: "numbers" },
       parts ? partFigures(parts) : activity && requestFigures(activity),
-      (parts ?? activity) && h("div", { class: "history" }, bars(parts ? layersOf(parts) : requestLayers(activity)), h("p", { class: "small" }, h("span", null, t.hourAgo), h("span", null, t.now))),
+      (parts ?? activity) && h("div", { class: "history" }, bars(layers), h("p", { class: "small" }, h("span", null, t.minutesAgo(layers[0].values.length)), h("span", null, t.now))),
     ),
-    parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model }),
+    parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model: name }),
   );
 }
 

@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { ask, changed, may } from "./live.js";
 import { prediction } from "./prediction.js";
-import { VERDICTS, causes, partsLink, recordImage, recordPath, verdictTag } from "./records.js";
+import { VERDICTS, causes, correctRecord, partsLink, recordImage, recordPath, verdictTag } from "./records.js";
 import { resource } from "./resource.js";
 import { closeDialog, facts, focus, formData, save, showModal, trouble } from "./widgets.js";
 import { dateTime, duration, localTime, t } from "./words.js";
@@ -16,17 +16,17 @@ const CAUSES_MAX = 6;
 /** @type {{id: string, isCorrecting?: boolean, hasCorrected?: boolean, error?: unknown}} */
 let shown = { id: "" };
 
-/** @param {string} id @param {PartRecord[]} records The gallery behind it. @param {Record<string, string>} filters */
-export function detail(id, records, filters) {
+/**
+ * @param {string} id @param {PartRecord[]} records The gallery behind it. @param {Record<string, string>} filters
+ * @param {(step: number) => (() => void) | undefined} turn What opens the nearest part of the newer or the older page.
+ */
+export function detail(id, records, filters, turn) {
   if (shown.id !== id) shown = { id };
   const at = records.findIndex((record) => record.id === id);
   const { data: record, error } = at >= 0 ? { data: records[at], error: null } : resource(`record ${id}`, Infinity, async (signal) => (await ask(recordPath(id), { signal })).json());
-  const neighbour = (/** @type {number} */ step) => (at >= 0 ? records[at + step] : undefined);
   /** @param {number} step */
-  const move = (step) => {
-    const other = neighbour(step);
-    if (other) location.replace(partsLink(filters, other.id));
-  };
+  const neighbour = (step) => (at < 0 ? undefined : records[at + step] ? () => location.replace(partsLink(filters, records[at + step].id)) : turn(step));
+  const move = (/** @type {number} */ step) => neighbour(step)?.();
   /** @param {KeyboardEvent} event */
   const onkeydown = ({ key, altKey }) => {
     if (!shown.isCorrecting && !altKey && (key === "ArrowLeft" || key === "ArrowRight")) move(key === "ArrowLeft" ? -1 : 1);
@@ -141,9 +141,8 @@ function correctionForm(record) {
 async function correct(record, correction) {
   const own = shown;
   try {
-    const response = await ask(`${recordPath(record.id)}/correction`, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(correction) });
     // The gallery has this same object.
-    record.correction = (await response.json()).correction;
+    await correctRecord(record, correction);
     Object.assign(own, { isCorrecting: false, error: undefined });
   } catch (error) {
     own.error = error;

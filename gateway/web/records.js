@@ -15,6 +15,7 @@ import { exact, score, t } from "./words.js";
  *   error: {code: string, message: string} | null, durations: {total_ms: number}, image: {media_type: string, bytes: number} | null,
  *   no_image: string | null, correction: {by: string, time_ms: number, verdict: string, label: string | null} | null}} PartRecord
  * @typedef {Record<string, string | number | null | undefined | false>} Query
+ * @typedef {{has: (id: string) => boolean, toggle: (id: string) => void}} Selection
  */
 
 /** The level and the word of each verdict. @type {Record<string, [string, string]>} */
@@ -31,6 +32,24 @@ export const getRecords = async (path, query, signal) => (await ask(`/v1/records
 
 /** @param {string} id */
 export const recordPath = (id) => `/v1/records/${encodeURIComponent(id)}`;
+
+/** Sets or withdraws a correction, also in `record`. @param {PartRecord} record @param {{verdict: string | null, label?: string}} correction */
+export async function correctRecord(record, correction) {
+  const response = await ask(`${recordPath(record.id)}/correction`, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(correction) });
+  record.correction = (await response.json()).correction;
+}
+
+/** While parts are being chosen, a part is a checkbox and no link. @param {string} id @param {Query} filters @param {Selection} [selection] */
+function opens(id, filters, selection) {
+  if (!selection) return { href: partsLink(filters, id) };
+  /** @param {KeyboardEvent} event */
+  const onkeydown = (event) => {
+    if (event.key !== " ") return;
+    event.preventDefault();
+    selection.toggle(id);
+  };
+  return { role: "checkbox", tabindex: 0, "aria-checked": String(selection.has(id)), onclick: () => selection.toggle(id), onkeydown };
+}
 
 /** The address of the gallery, or of one part in it. @param {Query} filters @param {string} [id] */
 export const partsLink = (filters, id) => `#parts${id ? `/${encodeURIComponent(id)}` : ""}${queryOf(filters)}`;
@@ -62,8 +81,8 @@ export function causes({ prediction, error, labels }) {
   return results.filter((result) => result?.verdict === "NOK").map(summary).filter(Boolean);
 }
 
-/** A part in a gallery. @param {PartRecord} record @param {Query} filters */
-export function tile(record, filters, isNarrow = false) {
+/** A part in a gallery. @param {PartRecord} record @param {Query} filters @param {boolean} [isNarrow] @param {Selection} [selection] */
+export function tile(record, filters, isNarrow = false, selection) {
   const { id, verdict, correction, part, time_ms, prediction, station, model } = record;
   const found = causes(record);
   // There is room for one score at most.
@@ -71,20 +90,20 @@ export function tile(record, filters, isNarrow = false) {
   const cause = names.join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
   return h(
     "a",
-    { key: id, class: `part ${verdict}`, href: partsLink(filters, id) },
+    { key: id, class: `part ${verdict}`, ...opens(id, filters, selection) },
     h("span", { class: "frame" }, recordImage(record, false)),
     h("span", { class: "line" }, verdictTag(verdict), " ", h("b", { title: cause }, cause)),
     h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
   );
 }
 
-/** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters */
-export function gallery(records, filters) {
+/** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters @param {Selection} [selection] */
+export function gallery(records, filters, selection) {
   const brief = records.filter(({ image, correction, verdict }) => !image && !correction && ["ok", "none"].includes(verdict));
   /** @param {PartRecord} record */
-  const line = ({ id, verdict, time_ms, part }) => h("a", { key: id, class: "line", href: partsLink(filters, id) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", h("span", null, part && `#${part}`));
+  const line = ({ id, verdict, time_ms, part }) => h("a", { key: id, class: "line", ...opens(id, filters, selection) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", h("span", null, part && `#${part}`));
   return [
-    h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters))),
+    h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters, false, selection))),
     brief.length > 0 && h("section", { key: "brief", class: "brief" }, h("h2", { class: "small" }, t.withoutImage), h("div", { class: "gallery" }, brief.map(line))),
   ];
 }

@@ -36,6 +36,12 @@ export function areMissedDefectsUnknown(name) {
   return Boolean(newest) && tasksOf(newest).some((task) => task.output?.missed_defects_unknown);
 }
 
+/** The models of a pipeline's steps. @param {string} name @returns {string[]} */
+export function stepsOf(name) {
+  const settings = news.models.filter((model) => model.name === name).flatMap(tasksOf).flatMap((task) => task.settings ?? []);
+  return [...new Set(settings.filter(({ key }) => key.startsWith("steps.")).map(({ value }) => /[\w.-]+/.exec(value)?.[0] ?? ""))];
+}
+
 /** Empty for a model that was not taught. @param {import("./live.js").Model} model */
 export const teachingReport = (model) => tasksOf(model).map((task) => task.teaching_report ?? "").join("");
 

@@ -1,6 +1,6 @@
 /** A model's parts over time: the last hour from the feed, a shift and a week from the records. */
 
-import { chart, legend } from "./chart.js";
+import { chart, fitted, legend } from "./chart.js";
 import { h } from "./dom.js";
 import { total } from "./health.js";
 import { changed, may, news, now } from "./live.js";
@@ -14,12 +14,13 @@ const EVERY = 10_000;
 
 /**
  * The bars of each period, and what a bar's time must be a multiple of to be on the axis.
- * @type {Record<string, {step: number, count: number, tick: number, label: (at: number) => string}>}
+ * @type {Record<string, {step: number, count: number, tick: number, label: (at: number) => string,
+ *   shortLabel: (at: number) => string}>} `shortLabel` is for a chart of a small part of the period.
  */
 const PERIODS = {
-  hour: { step: MINUTE, count: 60, tick: 15 * MINUTE, label: clock },
-  shift: { step: 10 * MINUTE, count: 48, tick: 2 * HOUR, label: clock },
-  week: { step: 3 * HOUR, count: 56, tick: 24 * HOUR, label: weekday },
+  hour: { step: MINUTE, count: 60, tick: 15 * MINUTE, label: clock, shortLabel: clock },
+  shift: { step: 10 * MINUTE, count: 48, tick: 2 * HOUR, label: clock, shortLabel: clock },
+  week: { step: 3 * HOUR, count: 56, tick: 24 * HOUR, label: weekday, shortLabel: (at) => `${weekday(at)} ${clock(at)}` },
 };
 
 /** From the axis upwards: what needs attention can be compared best there. */
@@ -88,9 +89,12 @@ export function requestLayers(activity) {
   return [{ name: "error", label: t.error, values: failed }, { name: "none", label: t.succeeded, values: calls.map((all, at) => Math.max(0, all - failed[at])) }];
 }
 
-/** The counts, and below them the NOK share. @param {import("./chart.js").Layer[]} layers @param {number[]} times @param {(typeof PERIODS)[string]} period @param {string} unit */
-function charts(layers, times, { tick, label }, unit) {
-  const offset = zoneOffset();
+/** The counts, and below them the NOK share. @param {import("./chart.js").Layer[]} allLayers @param {number[]} allTimes @param {(typeof PERIODS)[string]} period @param {string} unit */
+function charts(allLayers, allTimes, period, unit) {
+  const layers = fitted(allLayers);
+  const [times, offset] = [allTimes.slice(-layers[0].values.length), zoneOffset()];
+  // A short chart would have one of the period's ticks at most.
+  const { tick, label } = times.length < period.count / 3 ? { tick: (period.step === MINUTE ? 5 : 4) * period.step, label: period.shortLabel } : period;
   const used = layers.filter(({ values }) => total(values) > 0);
   const axis = { ticks: times.map((at) => ((at - offset) % tick === 0 ? label(at) : "")), titles: times.map(time) };
   const [ok, nok] = ["ok", "nok"].map((name) => layers.find((layer) => layer.name === name)?.values ?? []);

@@ -20,6 +20,7 @@ export function picture(model) {
     { label: tried.picture ? t.anotherPicture : t.dropPicture, accept: "image/*", isSmall: Boolean(tried.picture) },
     ([file]) => predict(model, async () => file),
     SAMPLES.includes(model.name) && h("div", { class: "actions" }, sample("ok", t.goodSample), sample("nok", t.badSample)),
+    SAMPLES.includes(model.name) && h("p", { class: "small" }, t.samplesLimit),
     tried.picture &&
       h(
         "div",

@@ -101,7 +101,7 @@ function send(name, files) {
 }
 
 export function samplesOffer() {
-  return h("div", { class: "samples" }, h("p", null, t.samplesWhy), h("button", { class: "quiet", disabled: samples.isBusy, onclick: installSamples }, t.installSamples), trouble(samples.error));
+  return h("div", { class: "samples" }, h("p", null, t.samplesWhy, " ", t.samplesLimit), h("button", { class: "quiet", disabled: samples.isBusy, onclick: installSamples }, t.installSamples), trouble(samples.error));
 }
 
 async function installSamples() {

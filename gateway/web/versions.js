@@ -1,5 +1,6 @@
 /** A model's versions, and the rollback to one of them. */
 
+import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { call, may } from "./live.js";
 import { expire, resource } from "./resource.js";
@@ -19,9 +20,10 @@ export function versions(model) {
   const all = history.data?.versions ?? [];
   if (all.length === 0) return trouble(history.error);
   const current = all.find((one) => one.state === "serving")?.version;
+  const users = (may("repository.push") && all.length > 1 && dependents(model)?.join(", ")) || "";
   const rows = all.map(({ version, state: word, nodes, at_ms }) => {
     const id = `${model} ${version}`;
-    const [label, verb] = word === "rolled_back" ? [t.restoreVersion(version), t.restore] : [t.rollBackTo(version), t.rollBack];
+    const [label, verb] = word === "rolled_back" ? [t.serveVersionAgain(version), t.serveAgain] : [t.rollBackTo(version), t.rollBack];
     const isTarget = version !== current && ["serving", "idle", "rolled_back"].includes(word);
     const added = history.data.history.find((/** @type {any} */ change) => change.version === version && ["push", "add", "replace"].includes(change.action));
     const rollBack = async () => {
@@ -35,7 +37,7 @@ export function versions(model) {
       nodes.join(", ") || "–",
       isTarget && may("repository.push") && confirmButton(id, verb, label),
     ];
-    return { key: version, cells, more: confirmation(id, t.rollBackAsk(model, version), verb, rollBack) };
+    return { key: version, cells, more: confirmation(id, [t.rollBackAsk(model, version), users && t.usedBy(users)].join(" ").trim(), verb, rollBack) };
   });
   return table(t.versions, [t.version, t.state, t.added, t.machines, ""], rows);
 }

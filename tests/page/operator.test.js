@@ -223,7 +223,7 @@ test("who is not logged in is offered no change and sees no record", async () =>
   for (const [view, shown] of views) {
     await go(page, view);
     await page.locator(`main.${view.split("/")[0]}`).getByText(shown).first().waitFor();
-    const changes = page.getByRole("button", { name: /Upload|Roll back|Restore|Unload|New key|Revoke|verdict was wrong|Cordon|Shut down|Add a machine/ });
+    const changes = page.getByRole("button", { name: /Upload|Roll back|Serve again|Unload|New key|Revoke|verdict was wrong|Cordon|Shut down|Add a machine/ });
     assert.deepEqual(await changes.or(page.getByText(/Drop a (model|new version)/)).allInnerTexts(), [], view);
     assert.equal(await page.locator("a.part").or(page.getByText("A-4")).count(), 0, view);
   }

@@ -147,13 +147,15 @@ test("the overview has the NOK share and the last NOK images, and the model a ch
   // The sample that was tried counts too: four of five.
   await card.locator("dd", { hasText: /^80\s%$/ }).first().waitFor();
   await until("three images", async () => (await card.locator("a.part.nok img").count()) === 3);
-  await page.getByRole("list", { name: "Idle" }).getByRole("link", { name: "part-finder" }).waitFor();
+  await card.getByRole("link", { name: "part-finder" }).waitFor();
   await card.getByRole("link", { name: "tray-inspection" }).click();
-  for (const [period, unit, ticks] of [["Week", "Per 3 hours", 7], ["Shift", "Per 10 minutes", 4]]) {
+  for (const [period, unit] of [["Week", "Per 3 hours"], ["Shift", "Per 10 minutes"]]) {
     await button(period).click();
     const chart = page.locator("figure.chart", { hasText: unit });
     await chart.getByText("NOK 3").waitFor();
-    assert.equal(await chart.locator(".x span").count(), ticks);
+    // It fits the minutes that have parts.
+    assert.equal(await chart.locator("svg rect").count(), 10);
+    assert.ok((await chart.locator(".x span").count()) >= 2);
   }
 });
 

@@ -15,9 +15,7 @@ import { ROOT, until } from "./cluster.js";
 
 const { chromium } = createRequire(join(ROOT, "target/page-modules/package.json"))("playwright-core");
 
-const VIEWPORT = { width: 1280, height: 824 };
-/** Enough bad parts to fill the view. */
-const PARTS = 8;
+const VIEWPORT = { width: 1440, height: 1270 };
 
 const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking", "--disable-component-update"] });
@@ -31,11 +29,9 @@ try {
   const page = await browser.newPage({ viewport: VIEWPORT, locale: "en-GB", reducedMotion: "reduce" });
   await page.goto(link);
   await page.getByRole("button", { name: "Log out" }).waitFor();
-  await page.evaluate(() => (location.hash = "parts?verdict=nok"));
-  const showNew = page.getByRole("button", { name: "Show new parts" });
-  await page.locator("a.part").first().waitFor();
-  while ((await page.locator("a.part").count()) < PARTS) await showNew.click();
-  await page.mouse.move(0, 0);
+  await page.evaluate(() => (location.hash = "stations/tray-check"));
+  await page.locator(".live img").waitFor();
+  await page.locator("a.part.nok").first().waitFor();
   await page.waitForFunction(() => [...document.querySelectorAll("a.part")].every((part) => part.querySelector("svg.boxes rect")));
   const input = await page.screenshot();
   writeFileSync(join(ROOT, "docs/page.png"), execFileSync("pngquant", ["--nofs", "--speed", "1", "--strip", "64", "-"], { input }));

@@ -1,0 +1,138 @@
+/** Stations: the list, and each one's page with its live image, its last parts and its signals. */
+
+import { kindOf } from "./alarms.js";
+import { h } from "./dom.js";
+import { liveImage } from "./live-image.js";
+import { call, changed, isLoggedIn, may, news } from "./live.js";
+import { loginHint } from "./login.js";
+import { getRecords, partsLink, recordingHint, tile, unreachable, verdictTag } from "./records.js";
+import { expire, resource } from "./resource.js";
+import { imageCheck, signals, timing } from "./station-panels.js";
+import { facts, formData, state, table, trouble } from "./widgets.js";
+import { exact, number, score, t } from "./words.js";
+
+/** How often the stations and a station's parts are loaded, in milliseconds. */
+const [EVERY, PARTS_EVERY] = [500, 2000];
+
+const PARTS = 8;
+
+/**
+ * As `stations.list` has it. One that does not run has only the fields up to `problems`.
+ * @typedef {{name: string, member: string, model: string, recipes?: Record<string, string>, running: boolean, trigger: string,
+ *   problems: string[], warnings?: string[], takes_calls?: boolean, camera_triggers?: boolean, deadline_ms?: number,
+ *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
+ *   image_report?: any, missed_defects_unknown?: boolean}} Station
+ */
+
+/** @type {{station?: string, isBusy?: boolean, error?: unknown}} */
+let trigger = {};
+
+export const exist = () => news.parts.some((row) => row.station) || news.diagnostics.some((one) => one.about === "stations");
+
+/** @param {string} name */
+export const stationLink = (name) => `#stations/${encodeURIComponent(name)}`;
+
+/** @param {string} model */
+const modelLink = (model) => h("a", { href: `#models/${encodeURIComponent(model)}` }, model);
+
+/** @param {string} name */
+export function view(name) {
+  const list = resource("stations", EVERY, () => call("stations.list"));
+  /** @type {Station[]} */
+  const all = list.data?.stations ?? [];
+  const station = all.find((one) => one.name === name);
+  if (station) return page(station, list);
+  return [
+    h("div", { class: "title" }, h("h1", null, t.stations)),
+    trouble(list.error),
+    list.data && (name || all.length === 0) && h("div", { class: "empty" }, h("p", null, name ? t.noSuchStation : t.noStations)),
+    all.length > 0 && table(t.stations, [t.station, t.state, t.model, t.machine, t.lastPart], all.map(row)),
+  ];
+}
+
+/** @param {Station} station */
+const health = ({ problems, warnings = [] }) => (problems.length > 0 ? state("bad", t.causes[kindOf(problems)]) : warnings.length > 0 ? state("warn", t.attention) : state("good", t.works));
+
+/** @param {Station} station */
+const modelsOf = ({ model, recipes = {} }) => [...new Set([model, ...Object.values(recipes)])];
+
+/** @param {Station} station @returns {import("./widgets.js").TableRow} */
+function row(station) {
+  const { name, member, last } = station;
+  const cells = [h("a", { href: stationLink(name) }, h("b", null, name)), health(station), modelsOf(station).join(", "), member, last ? [verdictTag(last.result.toLowerCase()), " ", h("time", { class: "small" }, exact(last.time_ms))] : "–"];
+  return { key: name, cells };
+}
+
+/** @param {Station} station @param {import("./resource.js").Resource} list */
+function page(station, list) {
+  const { name, running, problems, warnings = [] } = station;
+  if (trigger.station !== name) trigger = { station: name };
+  const parts = may("records") ? resource(`last ${name}`, PARTS_EVERY, (signal) => getRecords("", { station: name, limit: PARTS }, signal)) : undefined;
+  return [
+    h(
+      "div",
+      { key: "title", class: "title" },
+      h("h1", null, name),
+      health(station),
+      station.takes_calls && triggerForm(station, [list, parts]),
+    ),
+    trouble(trigger.error ?? list.error),
+    // Below the image, so that it holds still while problems come and go.
+    h("div", { key: "top", class: "station-top" }, running && (may("records") ? liveImage(name) : loginHint(t.liveNeedsLogin)), h("div", { key: "about" }, h("section", { key: "state", class: "panel", "aria-label": t.state }, about(station)), running && timing(station))),
+    problems.length + warnings.length > 0 && h("ul", { key: "problems", class: "panel problems", lang: "en" }, [...problems.map((text) => state("bad", text)), ...warnings.map((text) => state("warn", text))].map((line) => h("li", null, line))),
+    running && h("div", { key: "panels", class: "station-panels" }, signals(station), imageCheck(station)),
+    parts && lastParts(name, parts),
+  ];
+}
+
+/** @param {Station} station */
+function about({ member, model, recipes = {}, trigger: kind, camera_triggers, counts, last, camera, plc, missed_defects_unknown }) {
+  /** @param {string} key @param {string} label */
+  const count = (key, label) => h("div", null, h("dt", null, label), h("dd", null, number(counts?.[key] ?? 0)));
+  const recipeList = Object.entries(recipes).map(([key, name]) => h("li", { "aria-current": last?.recipe === Number(key) && "true" }, `${key}: `, modelLink(name)));
+  return [
+    h("h2", { class: "outcome" }, last ? [verdictTag(last.result.toLowerCase()), " ", last.part && t.partNamed(last.part)] : t.noPartYet),
+    last && h("p", { class: "small" }, [exact(last.time_ms), typeof last.score === "number" && `${t.score} ${score(last.score)}`, last.error?.name].filter(Boolean).join(" · ")),
+    missed_defects_unknown && h("p", { class: "small" }, t.missedDefectsUnknown),
+    counts && h("dl", { class: "figures" }, count("ok", "OK"), count("nok", "NOK"), count("errors", t.errors), count("missed", t.missed)),
+    facts(
+      camera && [t.camera, [state(camera.up ? "good" : "bad", t.cameraStates[camera.state] ?? camera.state), h("small", { class: "below" }, camera.source)]],
+      plc && [t.plc, [state(plc.connected ? "good" : "bad", plc.connected ? t.connected : t.notConnected), h("small", { class: "below" }, plc.address)]],
+      recipeList.length > 0 ? [t.recipe, h("ul", { class: "recipes" }, recipeList)] : [t.model, modelLink(model)],
+      [t.triggeredBy, camera_triggers ? t.camera : (t.triggerKinds[kind] ?? kind)],
+      [t.machine, member],
+    ),
+  ];
+}
+
+/** @param {string} station @param {import("./resource.js").Resource} parts */
+function lastParts(station, { data, error }) {
+  /** @type {import("./records.js").PartRecord[]} */
+  const records = data?.records ?? [];
+  return h(
+    "section",
+    { key: "parts", class: "last-parts" },
+    h("div", { class: "toolbar" }, h("h2", null, t.lastParts), h("a", { href: partsLink({ station }) }, t.showParts)),
+    trouble(error),
+    unreachable(data?.unreachable),
+    h("div", { class: "gallery" }, records.map((record) => tile(record, { station }, true))),
+    data && records.length === 0 && h("div", { class: "empty" }, h("p", null, data.recording ? t.noParts : t.recordingOff), h("details", null, h("summary", null, t.switchRecordingOn), recordingHint())),
+  );
+}
+
+/** @param {Station} station @param {(import("./resource.js").Resource | undefined)[]} shown What a part changes. */
+function triggerForm({ name, recipes = {} }, shown) {
+  /** @param {SubmitEvent} event */
+  const onsubmit = async (event) => {
+    const [own, { recipe }] = [trigger, formData(event)];
+    if (own.isBusy) return;
+    Object.assign(own, { isBusy: true, error: undefined });
+    changed();
+    await call("stations.trigger", { station: name, ...(recipe && { recipe: Number(recipe) }) }).catch((error) => (own.error = error));
+    own.isBusy = false;
+    shown.forEach((one) => one && expire(one));
+  };
+  const options = Object.entries(recipes).map(([value, model]) => h("option", { value }, `${value}: ${model}`));
+  // As everywhere in the web UI, nothing changes without a login.
+  return isLoggedIn() && h("form", { class: "actions", onsubmit }, options.length > 0 && h("select", { name: "recipe", "aria-label": t.recipe }, options), h("button", { class: "main", "aria-disabled": String(Boolean(trigger.isBusy)) }, t.trigger));
+}
