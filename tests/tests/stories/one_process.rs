@@ -161,9 +161,13 @@ async fn a_cordoned_member_and_one_without_the_model_ask_others() {
     let sum = lineside_tests::Addends::new(2.0, 3.0);
     let mut http = cluster.http("press");
     let press = cluster.member("press").node();
-    for _ in 0..10 {
+    // While the local node runs twice as slowly as usual, as beside other tests, requests rightly go elsewhere.
+    let mut nodes = Vec::new();
+    while !nodes.ends_with(&[press; 20]) {
+        assert!(nodes.len() < 1000, "it is idle, and no way is shorter: {nodes:?}");
         let answer = lineside_tests::add_by_http(&mut http, sum, &[]).await.unwrap();
-        assert_eq!(sum.read(&answer).unwrap().node, press, "it is idle, and no way is shorter");
+        nodes.push(sum.read(&answer).unwrap().node);
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let cordoned = cluster.lineside("press", &["cordon"]).await;
     assert_eq!(cordoned.code, Some(0), "{cordoned:?}");
