@@ -56,6 +56,8 @@ def test_each_part_gets_its_own_image_and_a_pause_is_no_failure(plant):
     for part in [Part(1), Part(2, is_bad=True), Part(3)]:
         result = inspect(plant, "paired", part)
         assert (result["part"], verdict(result)) == (str(part.number), part.verdict)
+    # The list of problems follows a model's load a moment after the first verdicts can.
+    line.wait_until(lambda: not any("no node serves" in problem for problem in line.station("paired")["problems"]))
     status = line.station("paired")
     assert (status["camera"]["restarts"], status["problems"], status["warnings"]) == (0, [], [])
 
