@@ -161,19 +161,26 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Self {
-            idle: Duration::from_secs(2),
-            keep_alive: Duration::from_millis(500),
-            connect: Duration::from_secs(1),
-            progress: Duration::from_secs(5),
-            redial_min: Duration::from_millis(100),
-            redial_max: Duration::from_secs(2),
-            expired_grace: Duration::from_secs(30),
+        #[cfg(feature = "testing")]
+        if crate::testing::is_patient() {
+            return crate::testing::PATIENT;
         }
+        Self::LAN
     }
 }
 
 impl Timing {
+    /// The default: for calls on a LAN.
+    pub const LAN: Self = Self {
+        idle: Duration::from_secs(2),
+        keep_alive: Duration::from_millis(500),
+        connect: Duration::from_secs(1),
+        progress: Duration::from_secs(5),
+        redial_min: Duration::from_millis(100),
+        redial_max: Duration::from_secs(2),
+        expired_grace: Duration::from_secs(30),
+    };
+
     /// For connections between members that carry gossip: each member has one with every other, so that signs of life as often
     /// as calls need them would be most of a large cluster's traffic. What is sent on them and not acknowledged still shows a
     /// dead peer as soon.

@@ -1,12 +1,38 @@
-//! A [`Presence`] for tests.
+//! Timeouts and a [`Presence`] for tests.
 
-use std::net::SocketAddr;
+use std::{cell::Cell, env, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use lineside_certs::{Identity, PeerIdentity};
 use lineside_wire::{ClusterId, Greeting, MemberState, NodeId, PROTOCOL_VERSION};
 
-use crate::Presence;
+use crate::{Presence, Timing};
+
+/// Timeouts that outlast a freeze of a few seconds on a busy machine.
+pub const PATIENT: Timing = Timing {
+    idle: Duration::from_secs(15),
+    connect: Duration::from_secs(6),
+    progress: Duration::from_secs(15),
+    ..Timing::LAN
+};
+
+/// The environment variable that makes [`PATIENT`] the default in a member or a command that a test starts.
+pub const PATIENT_VARIABLE: &str = "LINESIDE_TEST_PATIENT";
+
+thread_local! {
+    static IS_PATIENT: Cell<bool> = Cell::new(env::var_os(PATIENT_VARIABLE).is_some());
+}
+
+/// Chooses between [`PATIENT`] and [`Timing::LAN`] for the meshes and clients that this thread creates from now on.
+///
+/// Each test has a thread of its own, so a test about timeouts can run beside patient ones.
+pub fn set_patient(is_patient: bool) {
+    IS_PATIENT.set(is_patient);
+}
+
+pub(crate) fn is_patient() -> bool {
+    IS_PATIENT.get()
+}
 
 /// What a [`TestPresence`] is told by its mesh.
 #[derive(Debug, PartialEq, Eq)]
