@@ -302,6 +302,6 @@ mod tests {
         std::fs::read(home.path().join("weld/1/model.onnx")).unwrap();
         assert!(changes.notices().recv_timeout(Duration::from_millis(200)).is_err());
         std::fs::write(home.path().join("weld/1/model.onnx"), "y").unwrap();
-        assert!(changes.notices().recv_timeout(s(30)).is_ok());
+        assert!(changes.notices().recv_timeout(lineside_testing::PATIENCE).is_ok());
     }
 }

@@ -331,10 +331,9 @@ const fn megabytes(bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::package::tests::tool, super::python::Tool, *};
+    use lineside_testing::PATIENCE;
 
-    /// Longer than a child of these tests needs.
-    const AMPLE: Duration = Duration::from_secs(30);
+    use super::{super::package::tests::tool, super::python::Tool, *};
 
     /// A machine whose Python is a shell script. It is called as `-m pip --version`, `-m pip download ... --dest DIR
     /// --requirement FILE` and `-c SCRIPT WHEEL MEMBER TARGET HASH`.
@@ -374,7 +373,7 @@ mod tests {
                 python: Tool::new(["/bin/sh", "-c", &script, "sh"]),
                 pip: Tool::new(["/nowhere/pip3"]),
             };
-            Self { root, tools, download: AMPLE, others: AMPLE, wheel }
+            Self { root, tools, download: PATIENCE, others: PATIENCE, wheel }
         }
 
         fn good() -> Self {
@@ -472,6 +471,8 @@ mod tests {
         assert!(matches!(result, Err(InstallFailure::Busy { .. })));
         assert_eq!(lines.len(), 1);
         drop(lock);
+        // A child that another test is starting holds the lock until its exec.
+        machine.others = PATIENCE;
         assert!(machine.install().0.is_ok());
     }
 

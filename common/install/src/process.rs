@@ -146,10 +146,9 @@ fn tail(mut file: File) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use lineside_testing::PATIENCE;
 
-    /// Longer than any of these children needs, shorter than a test may take.
-    const AMPLE: Duration = Duration::from_secs(30);
+    use super::*;
 
     fn shell(script: &str, limit: Duration) -> Result<ProcessOutput, RunError> {
         let mut command = Command::new("/bin/sh");
@@ -159,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_child_gives_its_output_and_its_status() {
-        let ended = shell("echo out; echo err >&2; exit 3", AMPLE).unwrap();
+        let ended = shell("echo out; echo err >&2; exit 3", PATIENCE).unwrap();
         assert_eq!(
             (ended.status.code(), &ended.stdout[..], &ended.stderr[..]),
             (Some(3), &b"out\n"[..], "err\n")
@@ -174,28 +173,29 @@ mod tests {
 
     #[test]
     fn a_grandchild_that_lives_on_keeps_nobody_waiting() {
-        // It ends by itself when its parent's end is known: nothing is left behind by the test.
-        let ended = shell("sleep 6 & echo done", Duration::from_secs(5)).unwrap();
+        let ended = shell("sleep 200 & echo $! >&2; echo done", PATIENCE).unwrap();
+        let killed = shell(&format!("kill {}", ended.stderr), PATIENCE).unwrap();
+        assert!(killed.status.success(), "the grandchild had ended: {}", killed.stderr);
         assert_eq!(ended.stdout, b"done\n");
     }
 
     #[test]
     fn a_program_that_is_not_there_is_named() {
         let nothing = Command::new("/nowhere/python3");
-        let error = run(nothing, &std::env::temp_dir(), AMPLE, &mut |_| ()).unwrap_err();
+        let error = run(nothing, &std::env::temp_dir(), PATIENCE, &mut |_| ()).unwrap_err();
         assert_eq!(error.to_string(), "there is no /nowhere/python3");
     }
 
     #[test]
     fn only_the_end_of_a_long_output_is_kept() {
-        let ended = shell("head -c 200000 /dev/zero; echo end", AMPLE).unwrap();
+        let ended = shell("head -c 200000 /dev/zero; echo end", PATIENCE).unwrap();
         assert_eq!(ended.stdout.len() as u64, OUTPUT_BYTES_MAX);
         assert!(ended.stdout.ends_with(b"end\n"));
     }
 
     #[test]
     fn a_child_learns_nothing_about_its_parent() {
-        let ended = shell("env; cat", AMPLE).unwrap();
+        let ended = shell("env; cat", PATIENCE).unwrap();
         let text = String::from_utf8_lossy(&ended.stdout).into_owned();
         assert!(
             !text.lines().any(|line| line.starts_with("LINESIDE") || line.starts_with("PYTHONHASHSEED="))

@@ -10,22 +10,17 @@ use lineside_node_generation::{
 };
 use lineside_node_runtime::library;
 
-/// The model; `None` where it was not fetched, which continuous integration has to do.
-fn load() -> Option<Generator> {
+fn load() -> Generator {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../models/real/smollm2/1");
-    if !folder.join("model.onnx").is_file() {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{} is missing", folder.display());
-        println!("not run: `just models smollm2` makes the model");
-        return None;
-    }
+    assert!(folder.join("model.onnx").is_file(), "run `just models smollm2` to make {}", folder.display());
     let library = library::ensure(None, &mut |line| println!("{line}")).unwrap().path;
-    Some(Generator::open(&folder, &GeneratorConfig::new(library)).unwrap_or_else(|error| panic!("{error}")))
+    Generator::open(&folder, &GeneratorConfig::new(library)).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The same, loaded once for all tests.
-fn model() -> Option<&'static Generator> {
-    static MODEL: OnceLock<Option<Generator>> = OnceLock::new();
-    MODEL.get_or_init(load).as_ref()
+/// The model, loaded once for all tests.
+fn model() -> &'static Generator {
+    static MODEL: OnceLock<Generator> = OnceLock::new();
+    MODEL.get_or_init(load)
 }
 
 fn chat(question: &str) -> Prompt {
@@ -55,8 +50,9 @@ const COUNTED: [u32; 24] =
     [37, 30, 216, 37, 198, 38, 30, 216, 38, 198, 39, 30, 216, 39, 198, 40, 30, 216, 40, 198, 41, 30, 216, 41];
 
 #[tokio::test]
+#[ignore = "needs published models"]
 async fn the_tokens_are_those_of_a_reference_run() {
-    let Some(model) = model() else { return };
+    let model = model();
     let prompt = Prompt::Text("1. 1\n2. 2\n3. 3\n4. 4\n".to_owned());
     let request =
         GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(2), ..GenerateRequest::default() };
@@ -71,8 +67,9 @@ async fn the_tokens_are_those_of_a_reference_run() {
 }
 
 #[tokio::test]
+#[ignore = "needs published models"]
 async fn a_text_is_the_same_to_the_last_bit_whoever_else_is_served() {
-    let (Some(model), Some(alone)) = (model(), load()) else { return };
+    let (model, alone) = (model(), load());
     let questions = [
         "Why do ball bearings wear out?".to_owned(),
         "List three colours.".to_owned(),
@@ -104,8 +101,9 @@ async fn a_text_is_the_same_to_the_last_bit_whoever_else_is_served() {
 }
 
 #[tokio::test]
+#[ignore = "needs published models"]
 async fn the_next_question_of_a_conversation_is_answered_from_where_it_stands() {
-    let Some(model) = model() else { return };
+    let model = model();
     let first = "How warm may the gearbox of the third press become before somebody has to look at it?";
     let (answer, finished) = all(ask(model, chat(first), 12)).await;
     let answer: String = answer.iter().map(|token| token.text.as_str()).collect();
@@ -122,8 +120,9 @@ async fn the_next_question_of_a_conversation_is_answered_from_where_it_stands() 
 }
 
 #[tokio::test]
+#[ignore = "needs published models"]
 async fn what_the_template_or_the_context_refuses_is_told_to_the_caller() {
-    let Some(model) = model() else { return };
+    let model = model();
     let long = GenerateRequest { prompt: chat(&"weld ".repeat(3000)), ..GenerateRequest::default() };
     let fault = model.generate(long).unwrap().finish().await.unwrap_err();
     assert!(fault.message.contains("the model's context ends at 2048"), "{fault}");

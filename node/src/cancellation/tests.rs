@@ -2,9 +2,32 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use lineside_testing::{PATIENCE, eventually, eventually_blocking};
+
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+/// An injected clock for the tests of a whole node, whose threads do not follow tokio's paused one.
+impl Canceller {
+    /// Does what the thread would do at `now`.
+    pub(crate) async fn look_at(&self, now: Instant) {
+        let locked = Next::At(now + LOOK_PAUSE);
+        let look = async || self.board.versions.load().iter().all(|version| version.look(now) != locked);
+        eventually("a sweep of every queue", look).await;
+    }
+
+    /// When the thread's timer fires, if it is set.
+    pub(crate) fn next_wake(&self) -> Option<Instant> {
+        let wake = self.board.next_wake.load(Ordering::Relaxed);
+        (wake != NEVER).then(|| self.board.began + Duration::from_nanos(wake))
+    }
+
+    /// Whether any session has a run that can be stopped.
+    pub(crate) fn has_run(&self) -> bool {
+        let versions = self.board.versions.load();
+        let slots = versions.iter().flat_map(|version| &version.slots);
+        slots.filter_map(Weak::upgrade).any(|slot| !slot.lock().running.is_empty())
+    }
+}
 
 /// Says whether the session was told to stop.
 #[derive(Default)]
@@ -144,6 +167,7 @@ impl Fixture {
         (Self { watch, scheduler, slot, brake }, ended)
     }
 
+    /// Spins, so that the next run begins while the thread is still in the look that stopped this one.
     fn until_stopped(&self) {
         let late = Instant::now() + PATIENCE;
         while !self.brake.on.load(Ordering::SeqCst) {
@@ -177,9 +201,5 @@ fn a_version_that_is_gone_is_forgotten() {
     let Fixture { watch, scheduler, slot, .. } = fixture;
     drop((scheduler, slot));
     watch.look();
-    let late = Instant::now() + PATIENCE;
-    while !watch.board.versions.load().is_empty() {
-        assert!(Instant::now() < late, "it is still watched");
-        thread::yield_now();
-    }
+    eventually_blocking("no watched version", || watch.board.versions.load().is_empty());
 }

@@ -5,9 +5,9 @@ use std::{
     thread,
 };
 
-use super::*;
+use lineside_testing::PATIENCE;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+use super::*;
 
 fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
     let arrived = Instant::now().into_std();
@@ -16,7 +16,7 @@ fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
         shape: Some([7].into()),
         priority: 0,
         arrived,
-        deadline: arrived + PATIENCE,
+        deadline: arrived + 10 * PATIENCE,
         sequence: sequence.map(Into::into),
     };
     WaitingRequest { job, traits }
@@ -80,7 +80,7 @@ fn an_idle_session_takes_a_lone_call_at_once_and_what_comes_meanwhile_together()
 
 #[test]
 fn with_a_delay_one_session_waits_for_others_and_a_full_run_does_not() {
-    let (push, scheduler) = Scheduler::new(rules(3, PATIENCE), 64);
+    let (push, scheduler) = Scheduler::new(rules(3, 10 * PATIENCE), 64);
     let sessions = Sessions::at(scheduler, 2);
     (0..3).for_each(|job| push.try_send(waiting(job, None)).unwrap());
     let (go, full) = sessions.next();
@@ -130,8 +130,8 @@ fn the_end_of_a_sequences_run_wakes_a_session_that_is_idle() {
 }
 
 #[cfg(target_os = "linux")]
-#[test]
-fn a_session_that_waits_for_a_sequence_does_not_compute() {
+#[tokio::test]
+async fn a_session_that_waits_for_a_sequence_does_not_compute() {
     use crate::tests::idle::until_idle;
 
     let (push, scheduler) = Scheduler::new(rules(8, Duration::ZERO), 64);
@@ -141,10 +141,10 @@ fn a_session_that_waits_for_a_sequence_does_not_compute() {
     let own = Arc::clone(&scheduler);
     let next = move || own.next().unwrap()[0].job;
     let other = thread::Builder::new().name("line-waits".to_owned()).spawn(next).unwrap();
-    until_idle("line-waits", 1);
+    until_idle("line-waits", 1).await;
     // A channel that is closed is always ready: it must not be waited for.
     drop(push);
-    until_idle("line-waits", 1);
+    until_idle("line-waits", 1).await;
     scheduler.ended("a");
     assert_eq!(other.join().unwrap(), 1);
 }

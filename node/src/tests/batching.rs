@@ -15,13 +15,14 @@ use lineside_node_repository::{
 use lineside_node_runtime::backend::{
     Backend, OpenError, OpenedSessions, Options, RunError, Session, Stopper,
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Datatype, Executed, FaultCode, ModelState, Tensor, TensorSpec};
 use tempfile::TempDir;
 use tokio::{join, task::JoinSet};
 
 use super::{
     onnx::{library, models, samples},
-    test_node::{Answer, Request, TestNode, config, eventually},
+    test_node::{Answer, Request, TestNode, config},
     workshop::NoBrake,
 };
 use crate::{Node, NodeConfig};
@@ -186,13 +187,13 @@ async fn crowd(
     let before = press.runs().len();
     let count = u32::try_from(requests.len()).unwrap();
     let sending = async {
-        eventually("the run", || press.runs().len() == before + 1).await;
+        eventually("the run", async || press.runs().len() == before + 1).await;
         let mut calls = JoinSet::new();
         for (at, request) in requests.into_iter().enumerate() {
             let own = Arc::clone(fixture);
             calls.spawn(async move { (at, own.send(request).await) });
             let waiting = u32::try_from(at).unwrap() + 1;
-            eventually("its place", || fixture.node.load().queued == waiting).await;
+            eventually("its place", async || fixture.node.load().queued == waiting).await;
         }
         assert_eq!(fixture.node.load().queued, count);
         press.hold(false);
@@ -202,7 +203,7 @@ async fn crowd(
     };
     let (first, answers) = join!(fixture.send(parts(&[0.0])), sending);
     assert!(is_of(&first.unwrap(), &[0.0]));
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     answers
 }
 
@@ -246,7 +247,7 @@ async fn with_a_delay_an_idle_session_waits_until_the_run_is_full() {
     let press = Press::with("[batching]\nmode = \"on\"\nmax_size = 2\nmax_delay = \"10s\"\n");
     let fixture = press.floor().await;
     let second = async {
-        eventually("the first", || fixture.node.load().running == 1).await;
+        eventually("the first", async || fixture.node.load().running == 1).await;
         fixture.send(parts(&[2.0])).await
     };
     let (first, second) = join!(fixture.send(parts(&[1.0])), second);
@@ -311,7 +312,7 @@ async fn a_panic_ends_the_run_of_all_and_the_session_is_replaced() {
         let fault = answer.unwrap_err();
         assert_eq!((fault.code, fault.retryable), (FaultCode::Internal, true));
     }
-    eventually("the replacement", || press.opened() == opened + 1).await;
+    eventually("the replacement", async || press.opened() == opened + 1).await;
     assert!(is_of(&fixture.send(parts(&[3.0])).await.unwrap(), &[3.0]));
 }
 
@@ -321,16 +322,16 @@ async fn who_gave_up_while_waiting_takes_no_row() {
     let fixture = press.floor().await;
     press.hold(true);
     let waiting = async {
-        eventually("the run", || press.runs().len() == 1).await;
+        eventually("the run", async || press.runs().len() == 1).await;
         let mut gone = Box::pin(fixture.send(parts(&[1.0])));
         tokio::select! {
             answer = &mut gone => panic!("{answer:?}"),
-            () = eventually("its place", || fixture.node.load().queued == 1) => drop(gone),
+            () = eventually("its place", async || fixture.node.load().queued == 1) => drop(gone),
         }
         let (stayed, ()) = join!(fixture.send(parts(&[3.0])), async {
             let late = fixture.send(parts(&[2.0]).within(Duration::from_millis(50))).await;
             assert_eq!(late.unwrap_err().code, FaultCode::DeadlineExceeded);
-            eventually("a place", || fixture.node.load().queued == 1).await;
+            eventually("a place", async || fixture.node.load().queued == 1).await;
             press.hold(false);
         });
         assert!(is_of(&stayed.unwrap(), &[3.0]));
@@ -373,10 +374,11 @@ async fn the_urgent_run_first_and_within_a_priority_who_must_be_done_first() {
     let fixture = press.floor().await;
     let requests = vec![
         parts(&[1.0]).priority(3),
-        parts(&[2.0]),
-        parts(&[3.0]).within(Duration::from_secs(25)),
-        parts(&[4.0]).priority(1),
-        parts(&[5.0]).priority(1).within(Duration::from_secs(20)),
+        // The node's default timeout is 60 s.
+        parts(&[2.0]).without_timeout(),
+        parts(&[3.0]).within(Duration::from_secs(50)),
+        parts(&[4.0]).priority(1).without_timeout(),
+        parts(&[5.0]).priority(1).within(Duration::from_secs(45)),
     ];
     let answers = crowd(&press, &fixture, requests).await;
     assert!(answers.iter().all(Result::is_ok));
@@ -398,9 +400,9 @@ async fn an_unloaded_model_runs_what_waits_together() {
     let fixture = press.floor().await;
     press.hold(true);
     let rest = async {
-        eventually("the run", || press.runs().len() == 1).await;
+        eventually("the run", async || press.runs().len() == 1).await;
         let unloading = async {
-            eventually("both", || fixture.node.load().queued == 2).await;
+            eventually("both", async || fixture.node.load().queued == 2).await;
             let (unloaded, ()) = join!(fixture.unload("press"), async {
                 fixture.until("press", ModelState::Unloading).await;
                 press.hold(false);
@@ -436,7 +438,7 @@ async fn in_a_crowd_of_all_kinds_everybody_gets_his_own() {
             Err(fault) => assert!(values.contains(&CRACKED), "{values:?}: {fault}"),
         }
     }
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     let count = fixture.statistics(Some("press")).await.unwrap().remove(0);
     assert_eq!((count.success.count, count.fail.count), (588, 12));
     assert!(press.runs().iter().all(|run| run.len() <= 8));

@@ -2,6 +2,7 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     Datatype, Executed, Fault, FaultCode, ModelStatistics, ModelsResult, NodeId, RunReport, Spent, method,
 };
@@ -13,7 +14,7 @@ use tokio::{
 
 use super::{
     onnx::{library, models},
-    test_node::{Answer, PATIENCE, Request, TestNode, config, eventually},
+    test_node::{Answer, HOUR, Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::{Node, NodeConfig};
@@ -23,9 +24,6 @@ const HOURS: Duration = Duration::from_secs(7200);
 
 /// Of a model whose requests are joined.
 const JOINS: &str = "[batching]\nmode = \"on\"\nmax_size = 8\n";
-
-/// As often as a thing is tried that a busy machine may spoil.
-const TRIES_MAX: usize = 20;
 
 async fn floor(workshop: &Workshop, sessions: usize, queue_max: usize) -> Arc<TestNode> {
     let fixture = TestNode::with_engine(config(&workshop.models(), sessions, queue_max), workshop.engine());
@@ -56,12 +54,7 @@ async fn until_counted(
     what: &str,
     holds: impl Fn(&ModelStatistics) -> bool,
 ) {
-    let wait = async {
-        while !holds(&count_of(fixture, model).await) {
-            sleep(ms(2)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} was never counted"));
+    eventually(what, async || holds(&count_of(fixture, model).await)).await;
 }
 
 /// Does this while the only session of `press` is held, and lets it go on afterwards.
@@ -69,7 +62,7 @@ async fn while_press_runs<T>(workshop: &Workshop, fixture: &TestNode, then: impl
     // Before the call is made: in this process it runs at once.
     let begun = workshop.begun();
     let meanwhile = async {
-        eventually("the run", || begun < workshop.begun()).await;
+        eventually("the run", async || begun < workshop.begun()).await;
         let done = then.await;
         workshop.release(1);
         done
@@ -109,9 +102,9 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
             let fixture = Arc::clone(&fixture);
             gone.spawn(async move { fixture.send(x("press").within(HOURS)).await });
         }
-        eventually("a thousand waiting calls", || fixture.node.load().queued == 1000).await;
+        eventually("a thousand waiting calls", async || fixture.node.load().queued == 1000).await;
         gone.shutdown().await;
-        eventually("an empty queue", || fixture.node.load().queued == 0).await;
+        eventually("an empty queue", async || fixture.node.load().queued == 0).await;
         // While the only session is held: nobody but the watch can have done it.
         assert_eq!((workshop.begun(), fixture.node.load().running), (1, 1));
         until_counted(&fixture, "press", "a thousand cancelled calls", |count| count.cancel.count == 1000)
@@ -120,7 +113,7 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
         assert!(nothing_was_computed(&count) && (count.fail.count, count.stopped) == (0, 0));
     };
     while_press_runs(&workshop, &fixture, cancelling).await;
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!(workshop.begun(), 1);
 }
 
@@ -129,23 +122,23 @@ async fn a_call_whose_time_runs_out_in_the_queue_is_told_at_once() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 9).await;
     let expiring = async {
-        let mut fastest = HOURS;
-        let mut tries = 0;
-        // A busy machine may be late once, and is not always.
-        while ms(100) < fastest && tries < TRIES_MAX {
-            tries += 1;
-            let sent = Instant::now();
-            let (fault, report) = fault_of(&fixture, x("press").within(ms(50))).await;
-            fastest = fastest.min(sent.elapsed());
-            assert_eq!((fault.code, fault.executed), (FaultCode::DeadlineExceeded, Executed::No), "{fault}");
-            assert!(fault.message.contains("in the queue; nothing was run"), "{fault}");
-            assert_eq!((report.load.running, report.load.queued, report.run_us), (1, 0, 0));
-            assert!(50_000 <= report.queue_us, "{report:?}");
-        }
-        assert!(fastest <= ms(100), "{fastest:?}");
+        let earliest = Instant::now() + HOUR;
+        let ((fault, report), ()) = join!(Box::pin(fault_of(&fixture, x("press").within(HOUR))), async {
+            eventually("its place", async || fixture.node.load().queued == 1).await;
+            let (canceller, deadlines) = (fixture.canceller(), earliest..=Instant::now() + HOUR);
+            let timer = async || canceller.next_wake().filter(|wake| deadlines.contains(wake));
+            let deadline = eventually("a timer at its deadline", timer).await;
+            canceller.look_at(deadline - Duration::from_nanos(1)).await;
+            assert_eq!(fixture.node.load().queued, 1);
+            canceller.look_at(deadline).await;
+        });
+        assert_eq!((fault.code, fault.executed), (FaultCode::DeadlineExceeded, Executed::No), "{fault}");
+        assert!(fault.message.contains("in the queue; nothing was run"), "{fault}");
+        assert_eq!((report.load.running, report.load.queued, report.run_us), (1, 0, 0));
+        assert_eq!(Duration::from_micros(report.queue_us), HOUR);
         let count = count_of(&fixture, "press").await;
         assert!(nothing_was_computed(&count), "{count:?}");
-        assert_eq!((count.expired, count.fail.count), (tries as u64, tries as u64));
+        assert_eq!((count.expired, count.fail.count), (1, 1));
         assert_eq!((count.cancel.count, count.success.count), (0, 0));
         assert_eq!(workshop.begun(), 1, "the session is held all the time");
     };
@@ -158,15 +151,16 @@ async fn who_has_less_time_is_told_first_though_it_came_last() {
     let fixture = floor(&workshop, 1, 9).await;
     let expiring = async {
         let mut calls = JoinSet::new();
-        for (number, time) in [HOURS, ms(3000), ms(60)].into_iter().enumerate() {
+        for (number, time) in [HOURS, HOUR, HOUR / 2].into_iter().enumerate() {
             let floor_of_call = Arc::clone(&fixture);
-            let call =
-                calls.spawn(async move { (number, floor_of_call.send(x("press").within(time)).await) });
-            // The last one can come and go between two polls.
-            let has_arrived = || call.is_finished() || fixture.node.load().queued == 1 + number as u32;
-            eventually("its place", has_arrived).await;
+            calls.spawn(async move { (number, floor_of_call.send(x("press").within(time)).await) });
+            eventually("its place", async || fixture.node.load().queued == 1 + number as u32).await;
         }
-        for expected in [2, 1] {
+        let canceller = fixture.canceller();
+        for (expected, time) in [(2, HOUR / 2), (1, HOUR)] {
+            let timer = async || canceller.next_wake().filter(|wake| *wake <= Instant::now() + time);
+            eventually("a timer by its deadline", timer).await;
+            fixture.expire(time).await;
             let (number, answer) = calls.join_next().await.unwrap().unwrap();
             assert_eq!((number, answer.unwrap_err().code), (expected, FaultCode::DeadlineExceeded));
         }
@@ -180,28 +174,23 @@ async fn who_has_less_time_is_told_first_though_it_came_last() {
 
 #[tokio::test]
 async fn a_run_is_stopped_when_its_time_is_up_and_the_next_one_is_not() {
-    'tries: for _ in 0..TRIES_MAX {
-        let workshop = Workshop::with(&[("press.onnx", "hold")]);
-        let fixture = floor(&workshop, 1, 9).await;
-        for round in 1..=5 {
-            let begun = workshop.begun();
-            let (fault, report) = fault_of(&fixture, x("press").within(ms(200))).await;
-            if workshop.begun() == begun {
-                // It did not come to run on a busy machine.
-                continue 'tries;
-            }
-            assert_eq!(fault.code, FaultCode::DeadlineExceededRunning, "{fault}");
-            assert_eq!((report.load.running, report.load.queued), (0, 0));
-            assert_eq!(count_of(&fixture, "press").await.stopped, round);
-            while_press_runs(&workshop, &fixture, async {}).await;
-        }
-        let count = count_of(&fixture, "press").await;
-        assert_eq!((count.execution_count, count.success.count, count.fail.count), (5, 5, 5));
-        assert_eq!((count.expired, count.cancel.count), (0, 0), "none expired in the queue");
-        assert_eq!(workshop.begun(), 10);
-        return;
+    let workshop = Workshop::with(&[("press.onnx", "hold")]);
+    let fixture = floor(&workshop, 1, 9).await;
+    for round in 1..=5 {
+        let begun = workshop.begun();
+        let ((fault, report), ()) = join!(fault_of(&fixture, x("press").within(HOUR)), async {
+            eventually("the run", async || begun < workshop.begun()).await;
+            fixture.expire(HOUR).await;
+        });
+        assert_eq!(fault.code, FaultCode::DeadlineExceededRunning, "{fault}");
+        assert_eq!((report.load.running, report.load.queued), (0, 0));
+        assert_eq!(count_of(&fixture, "press").await.stopped, round);
+        while_press_runs(&workshop, &fixture, async {}).await;
     }
-    panic!("five runs never began in time in {TRIES_MAX} tries");
+    let count = count_of(&fixture, "press").await;
+    assert_eq!((count.execution_count, count.success.count, count.fail.count), (5, 5, 5));
+    assert_eq!((count.expired, count.cancel.count), (0, 0), "none expired in the queue");
+    assert_eq!(workshop.begun(), 10);
 }
 
 #[tokio::test]
@@ -211,11 +200,11 @@ async fn a_run_is_stopped_when_its_caller_goes_away() {
     let mut call = Box::pin(fixture.send(x("press").within(HOURS)));
     tokio::select! {
         answer = &mut call => panic!("{answer:?}"),
-        () = eventually("the run", || workshop.begun() == 1) => {}
+        () = eventually("the run", async || workshop.begun() == 1) => {}
     }
     drop(call);
     until_counted(&fixture, "press", "the stopped run", |count| count.stopped == 1).await;
-    eventually("an idle node", || fixture.node.load().running == 0).await;
+    eventually("an idle node", async || fixture.node.load().running == 0).await;
     let count = count_of(&fixture, "press").await;
     assert!(nothing_was_computed(&count), "{count:?}");
     assert_eq!((count.cancel.count, count.fail.count), (1, 0), "no failure of the model");
@@ -229,22 +218,22 @@ async fn a_joined_run_is_stopped_when_all_of_its_callers_are_gone() {
     let mut calls = JoinSet::new();
     let mut late = JoinSet::new();
     let gathering = async {
-        for time in [HOURS, HOURS, PATIENCE] {
+        for time in [HOURS, HOURS, HOUR] {
             let fixture = Arc::clone(&fixture);
             let call = async move { fixture.send(x("press").within(time)).await };
             _ = if time == HOURS { calls.spawn(call) } else { late.spawn(call) };
         }
-        eventually("three that wait", || fixture.node.load().queued == 3).await;
+        eventually("three that wait", async || fixture.node.load().queued == 3).await;
     };
     while_press_runs(&workshop, &fixture, gathering).await;
     // Calls count as running before their session has begun.
-    eventually("their run", || (workshop.begun(), fixture.node.load().running) == (2, 3)).await;
+    eventually("their run", async || (workshop.begun(), fixture.node.load().running) == (2, 3)).await;
     calls.abort_all();
     while calls.join_next().await.is_some() {}
     assert_eq!((workshop.begun(), count_of(&fixture, "press").await.stopped), (2, 0), "one still waits");
     late.shutdown().await;
     until_counted(&fixture, "press", "the stopped run", |count| count.stopped == 1).await;
-    eventually("an idle node", || fixture.node.load().running == 0).await;
+    eventually("an idle node", async || fixture.node.load().running == 0).await;
     let count = count_of(&fixture, "press").await;
     assert_eq!((count.cancel.count, count.fail.count, count.execution_count), (3, 0, 1));
     while_press_runs(&workshop, &fixture, async {}).await;
@@ -252,31 +241,25 @@ async fn a_joined_run_is_stopped_when_all_of_its_callers_are_gone() {
 
 #[tokio::test]
 async fn a_joined_run_that_is_too_late_for_all_is_stopped_and_says_that_it_may_have_run() {
-    for _ in 0..TRIES_MAX {
-        let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", JOINS)]);
-        let fixture = floor(&workshop, 1, 9).await;
-        let mut calls = JoinSet::new();
-        let gathering = async {
-            for _ in 0..2 {
-                let fixture = Arc::clone(&fixture);
-                calls.spawn(async move { fault_of(&fixture, x("press").within(ms(500))).await.0 });
-            }
-            let mut looks = 0..200;
-            eventually("two that wait", || fixture.node.load().queued == 2 || looks.next().is_none()).await;
-        };
-        while_press_runs(&workshop, &fixture, gathering).await;
-        let faults = calls.join_all().await;
-        if faults.iter().any(|fault| fault.code != FaultCode::DeadlineExceededRunning) {
-            // They did not come to run on a busy machine.
-            continue;
+    let workshop = Workshop::with(&[("press/1/model.onnx", "hold"), ("press/model.toml", JOINS)]);
+    let fixture = floor(&workshop, 1, 9).await;
+    let mut calls = JoinSet::new();
+    let gathering = async {
+        for _ in 0..2 {
+            let fixture = Arc::clone(&fixture);
+            calls.spawn(async move { fault_of(&fixture, x("press").within(HOUR)).await.0 });
         }
-        assert!(faults.iter().all(|fault| fault.executed != Executed::No), "{faults:?}");
-        until_counted(&fixture, "press", "both", |count| count.fail.count == 2).await;
-        let count = count_of(&fixture, "press").await;
-        assert_eq!((count.stopped, count.execution_count), (1, 1));
-        return;
+        eventually("two that wait", async || fixture.node.load().queued == 2).await;
+    };
+    while_press_runs(&workshop, &fixture, gathering).await;
+    eventually("their run", async || workshop.begun() == 2).await;
+    fixture.expire(HOUR).await;
+    for fault in calls.join_all().await {
+        assert_eq!((fault.code, fault.executed), (FaultCode::DeadlineExceededRunning, Executed::Maybe));
     }
-    panic!("no run was too late for all in {TRIES_MAX} tries");
+    until_counted(&fixture, "press", "both", |count| count.fail.count == 2).await;
+    let count = count_of(&fixture, "press").await;
+    assert_eq!((count.stopped, count.execution_count), (1, 1));
 }
 
 #[tokio::test]
@@ -288,33 +271,34 @@ async fn a_real_run_is_stopped_in_the_middle_and_its_session_serves_on() {
         let request = Request::of("slow-add").floats("a", &[1], &[2.0]).floats("b", &[1], &[3.0]);
         request.input("rounds", Datatype::Int64, &[1], rounds.to_le_bytes().to_vec())
     };
-    let mut tries = 1..TRIES_MAX;
-    let fault = loop {
-        let (fault, _) = fault_of(&fixture, slow(i64::MAX).within(ms(200))).await;
-        // On a busy machine the time can be up before the run begins.
-        if fault.executed != Executed::No || tries.next().is_none() {
-            break fault;
-        }
+    let until_running = async || {
+        eventually("the run", async || fixture.canceller().has_run()).await;
+        // ONNX Runtime does not signal that it has begun. A stop that comes earlier has the same result.
+        sleep(ms(30)).await;
     };
+    let ((fault, _), ()) = join!(fault_of(&fixture, slow(i64::MAX).within(HOUR)), async {
+        until_running().await;
+        fixture.expire(HOUR).await;
+    });
     assert_eq!((fault.code, fault.executed), (FaultCode::DeadlineExceededRunning, Executed::Maybe));
     assert_eq!(fixture.send(slow(1)).await.unwrap().floats("sum"), [5.0]);
 
-    // Until one is cancelled while it runs, and not before.
-    let begun = count_of(&fixture, "slow-add").await.stopped;
-    for _ in 0..TRIES_MAX {
-        let mut call = Box::pin(fixture.send(slow(i64::MAX).within(HOURS)));
-        tokio::select! {
-            answer = &mut call => panic!("{answer:?}"),
-            () = sleep(ms(30)) => {}
-        }
-        drop(call);
-        eventually("an idle node", || fixture.node.load().running == 0).await;
-        assert_eq!(fixture.send(slow(1)).await.unwrap().floats("sum"), [5.0]);
-        if begun < count_of(&fixture, "slow-add").await.stopped {
-            return;
-        }
+    let mut call = Box::pin(fixture.send(slow(i64::MAX)));
+    tokio::select! {
+        answer = &mut call => panic!("{answer:?}"),
+        () = until_running() => {}
     }
-    panic!("no run was stopped");
+    drop(call);
+    eventually("an idle node", async || fixture.node.load().running == 0).await;
+    assert_eq!(fixture.send(slow(1)).await.unwrap().floats("sum"), [5.0]);
+    assert_eq!(count_of(&fixture, "slow-add").await.stopped, 2);
+
+    // On the real clock, a busy machine decides whether the deadline passes before the run or during it.
+    let (fault, _) = fault_of(&fixture, slow(i64::MAX).within(ms(100))).await;
+    assert!(
+        matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning),
+        "{fault}"
+    );
 }
 
 #[tokio::test]
@@ -326,7 +310,7 @@ async fn calls_that_end_as_their_callers_go_away_never_stop_the_next() {
         let begun = workshop.begun();
         tokio::select! {
             answer = &mut call => panic!("{answer:?}"),
-            () = eventually("the run", || begun < workshop.begun()) => {}
+            () = eventually("the run", async || begun < workshop.begun()) => {}
         }
         // The run may end by itself or by the stop, whichever comes first.
         if round % 2 == 0 {
@@ -334,7 +318,7 @@ async fn calls_that_end_as_their_callers_go_away_never_stop_the_next() {
         }
         drop(call);
         fixture.ask::<ModelsResult>(method::MODELS_LIST).await.unwrap();
-        eventually("an idle node", || fixture.node.load().running == 0).await;
+        eventually("an idle node", async || fixture.node.load().running == 0).await;
         workshop.take_back();
         while_press_runs(&workshop, &fixture, async {}).await;
     }
@@ -352,7 +336,7 @@ async fn a_model_has_its_own_bound_for_those_that_wait() {
     ]);
     let fixture = floor(&workshop, 1, 9).await;
     let refused = async {
-        eventually("both calls", || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
+        eventually("both calls", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         let (fault, report) = fault_of(&fixture, x("press")).await;
         assert_eq!((fault.code, fault.executed, fault.retryable), (FaultCode::Busy, Executed::No, true));
         assert!(fault.message.contains("the queue of press on this node is full"), "{fault}");
@@ -427,7 +411,7 @@ async fn an_answer_out_of_the_cache_needs_no_place() {
     let other = Request::of("press").floats("x", &[2], &[3.0, 4.0]);
     let begun = workshop.begun();
     let again = async {
-        eventually("the other run", || begun < workshop.begun()).await;
+        eventually("the other run", async || begun < workshop.begun()).await;
         let answer = fixture.send(x("press")).await.unwrap();
         workshop.release(1);
         answer

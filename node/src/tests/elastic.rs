@@ -20,11 +20,12 @@ use lineside_node_repository::{
 use lineside_node_runtime::backend::{
     Backend, OpenError, OpenedSessions, Options, RunError, Session, Stopper,
 };
+use lineside_testing::eventually;
 use lineside_wire::{Datatype, Fault, FaultCode, Tensor, TensorSpec};
 use tempfile::TempDir;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{join, task::JoinSet};
 
-use super::test_node::{PATIENCE, Request, TestNode, config, eventually};
+use super::test_node::{HOUR, Request, TestNode, config};
 
 /// A run with this value lasts until the test releases it, or until it is stopped.
 const HELD: f32 = -1.0;
@@ -86,7 +87,7 @@ impl Kiln {
     }
 
     async fn until_run_by(&self, runner: Runner) {
-        let has_begun = || self.shared.state.lock().unwrap().runs.iter().any(|(by, _)| *by == runner);
+        let has_begun = async || self.shared.state.lock().unwrap().runs.iter().any(|(by, _)| *by == runner);
         eventually("the run", has_begun).await;
     }
 
@@ -257,14 +258,12 @@ async fn a_short_model_and_explicit_instances_stay_on_one_core() {
 #[tokio::test]
 async fn a_wide_run_is_stopped_at_its_deadline_and_its_session_serves_again() {
     let (kiln, fixture) = Kiln::start(3, UNBATCHED).await;
-    // On a slow machine a request can time out before its run begins.
-    let mut timeout = Duration::from_millis(50);
-    while kiln.take_runs() != [(Runner::Wide, 1)] {
-        assert!(fixture.send(rows("slow", &[HELD]).within(timeout)).await.is_err());
-        eventually("the end of the run", || fixture.node.load().running == 0).await;
-        timeout *= 2;
-        assert!(timeout < PATIENCE, "no run was wide");
-    }
+    let (response, ()) = join!(fixture.send(rows("slow", &[HELD]).within(HOUR)), async {
+        kiln.until_run_by(Runner::Wide).await;
+        fixture.expire(HOUR).await;
+    });
+    assert_eq!(response.unwrap_err().code, FaultCode::DeadlineExceededRunning);
+    assert_eq!(kiln.take_runs(), [(Runner::Wide, 1)]);
     echo(fixture, "slow", vec![1.0]).await.unwrap();
     assert_eq!(kiln.take_runs(), [(Runner::Wide, 1)]);
 }
@@ -300,7 +299,8 @@ async fn a_borrowed_session_starts_no_further_part_once_its_core_is_needed() {
     split.spawn(echo(Arc::clone(&fixture), "slow", vec![HELD; 16]));
     kiln.until_run_by(Runner::Borrowed).await;
     other.spawn(echo(Arc::clone(&fixture), "other", vec![HELD_LONGER]));
-    eventually("the other run", || kiln.shared.state.lock().unwrap().runs.contains(&(Runner::Own, 1))).await;
+    eventually("the other run", async || kiln.shared.state.lock().unwrap().runs.contains(&(Runner::Own, 1)))
+        .await;
     kiln.release(HELD);
     split.join_next().await.unwrap().unwrap().unwrap();
     assert_eq!(kiln.take_runs().iter().filter(|(by, _)| *by == Runner::Borrowed).count(), 1);
@@ -349,11 +349,13 @@ async fn a_panic_in_a_borrowed_session_costs_only_its_request() {
     assert_eq!(request.join_next().await.unwrap().unwrap().unwrap_err().code, FaultCode::Internal);
 
     // Both sessions are replaced: the lent one when its worker next has a request.
-    let (mut rounds, until) = (0..10, Instant::now() + PATIENCE);
-    while rounds.next().is_some() || (opened() < before + 2 && Instant::now() < until) {
+    let mut rounds = 0..10;
+    eventually("both replacements", async || {
         let mut load = JoinSet::new();
         (0..4).for_each(|_| drop(load.spawn(echo(Arc::clone(&fixture), "slow", vec![1.0]))));
         assert!(load.join_all().await.iter().all(Result::is_ok));
-    }
+        rounds.next().is_none() && before + 2 <= opened()
+    })
+    .await;
     assert_eq!(opened(), before + 2);
 }

@@ -13,13 +13,13 @@ use lineside_node_runtime::{
     backend::{Backend, OWN_POOLS_MAX, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
     measure::{self, Measurement},
 };
+use lineside_testing::eventually;
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
 use tempfile::TempDir;
 
 use super::{
     graph::{COMPLEX64, FLOAT, INT64, Network, Type, one_node},
     onnx::{library, models},
-    test_node::eventually,
 };
 
 /// A place for models and what is kept of them.
@@ -132,6 +132,10 @@ const LARGEST_SUM: Network<'static> = Network {
 
 #[test]
 fn a_session_does_not_keep_the_memory_of_a_single_large_input() {
+    // The growth is measured on the memory of the whole process.
+    if is_repeated_alone("a_session_does_not_keep_the_memory_of_a_single_large_input") {
+        return;
+    }
     const LARGE: usize = 128 << 20;
     let bench = Bench::new();
     let mut session = bench.session_of(&LARGEST_SUM);
@@ -148,7 +152,6 @@ fn a_session_does_not_keep_the_memory_of_a_single_large_input() {
     for _ in 0..3 {
         assert_eq!(run(&small), 0);
     }
-    // Other tests take and give back memory meanwhile, far less than this.
     assert!(run(&large) < (LARGE / 2) as u64);
     assert!(run(&small) < (LARGE / 2) as u64);
     // Several in a row are what this model is for: the node knows of their memory.
@@ -469,18 +472,18 @@ async fn ten_wide_sessions_share_a_few_pools_and_agree_with_narrow_ones() {
             "{narrow:?} {wide:?}"
         );
     }
-    let asleep = |pools: usize| move || pool_threads() == (pools * (THREADS - 1), true);
-    eventually("the own pools and the shared one", asleep(OWN_POOLS_MAX + 1)).await;
+    let asleep = |pools: usize| pool_threads() == (pools * (THREADS - 1), true);
+    eventually("the own pools and the shared one", async || asleep(OWN_POOLS_MAX + 1)).await;
 
     // A model's next version gets a pool too, but not all of its versions do.
     models.extend([0, 0, 9].map(open));
-    eventually("the next version's pool", asleep(OWN_POOLS_MAX + 2)).await;
+    eventually("the next version's pool", async || asleep(OWN_POOLS_MAX + 2)).await;
 
     // An unloaded model's pool ends, and the next model gets one.
     models.clear();
-    eventually("the shared pool alone", asleep(1)).await;
+    eventually("the shared pool alone", async || asleep(1)).await;
     let _next = open(9);
-    eventually("a new pool", asleep(2)).await;
+    eventually("a new pool", async || asleep(2)).await;
 }
 
 #[test]
@@ -523,6 +526,7 @@ fn measured(network: &Network<'_>) -> Measurement {
 }
 
 #[test]
+#[ignore = "needs the machine alone"]
 fn a_matrix_product_gains_by_joining() {
     let weights = vec![0.25; 512 * 512];
     let found = measured(&Network {

@@ -1,15 +1,18 @@
 //! That threads with nothing to do do nothing.
 
-use std::{fs, thread, time::Duration};
+use std::{fs, time::Duration};
+
+use lineside_testing::eventually;
+use tokio::time::sleep;
 
 use super::{
-    test_node::{PATIENCE, Request, TestNode, config},
+    test_node::{Request, TestNode, config},
     workshop::Workshop,
 };
 
-/// Looks in a row, some milliseconds apart, that must find no thread at work. A thread that spins works in each slice
-/// that it gets, of which there are many in so long a time, also beside others.
-const LOOKS: usize = 100;
+/// Pauses of 2 ms in which no thread may compute: enough for a spinning one to get a time slice. A freeze would use up a
+/// single long pause.
+const PAUSES: usize = 100;
 
 /// How many threads of this process have a name that begins so, and the time that they have computed, in the system's
 /// ticks. The system keeps fifteen bytes of a name.
@@ -27,19 +30,15 @@ fn at_work(name: &str) -> (usize, u64) {
 }
 
 /// Waits until as many threads as this have names that begin so, and none of them computes any more.
-pub(crate) fn until_idle(name: &str, count: usize) {
-    let mut before = (0, 0);
-    let mut same = 0;
-    for _ in 0..PATIENCE.as_millis() / 2 {
-        let now = at_work(name);
-        same = if now == before && now.0 == count { same + 1 } else { 0 };
-        before = now;
-        if same == LOOKS {
-            return;
+pub(crate) async fn until_idle(name: &str, count: usize) {
+    let are_idle = async || {
+        let before = at_work(name);
+        for _ in 0..PAUSES {
+            sleep(Duration::from_millis(2)).await;
         }
-        thread::sleep(Duration::from_millis(2));
-    }
-    panic!("of the {} threads of {name} some are never idle", before.0);
+        before.0 == count && at_work(name) == before
+    };
+    eventually(&format!("{count} idle threads of {name}"), are_idle).await;
 }
 
 #[tokio::test]
@@ -52,9 +51,9 @@ async fn sessions_without_a_call_do_not_compute() {
     ]);
     let fixture = TestNode::with_engine(config(&workshop.models(), 3, 9), workshop.engine());
     fixture.ready().await;
-    until_idle("lineside-idle-", 6);
+    until_idle("lineside-idle-", 6).await;
     for model in ["idle-1", "idle-2", "idle-2"] {
         fixture.send(Request::of(model).floats("x", &[2], &[1.0, 2.0])).await.unwrap();
     }
-    until_idle("lineside-idle-", 6);
+    until_idle("lineside-idle-", 6).await;
 }

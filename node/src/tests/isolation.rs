@@ -10,13 +10,11 @@ use std::{
 
 use bytes::Bytes;
 use lineside_node_runtime::backend::{Backend, OnnxRuntime, Options, RunError, Session};
+use lineside_testing::eventually;
 use lineside_wire::{Datatype, Isolation as WireIsolation, Tensor};
 use tempfile::TempDir;
 
-use super::{
-    onnx::{library, models},
-    test_node::eventually,
-};
+use super::onnx::{library, models};
 use crate::{
     IsolationConfig, isolated,
     isolation::Isolation,
@@ -120,10 +118,10 @@ async fn sessions_move_while_they_serve_and_their_answers_stay_the_same() {
         };
 
         bench.suspect("test/mlp");
-        eventually("the sessions have moved", || bench.here() == 0).await;
+        eventually("the sessions have moved", async || bench.here() == 0).await;
         are_the_same();
         bench.engine.hear(&[]);
-        eventually("they are back", || bench.here() == count).await;
+        eventually("they are back", async || bench.here() == count).await;
         are_the_same();
     }
 }

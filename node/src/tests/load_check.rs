@@ -9,10 +9,11 @@ use std::{
 };
 
 use lineside_node_repository::load_check::LoadCheck;
+use lineside_testing::eventually;
 use lineside_wire::ModelState;
 
 use super::{
-    test_node::{Request, TestNode, config, eventually},
+    test_node::{Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::ModelControl;
@@ -58,11 +59,11 @@ async fn a_file_that_is_overwritten_between_its_check_and_its_use_does_not_serve
 async fn a_file_that_was_exchanged_for_a_moment_is_opened_again() {
     let workshop = Workshop::with(&[(PRESS, "hold to open")]);
     let (fixture, _) = floor(&workshop, None, |text| text == "hold to open");
-    eventually("the first opening", || workshop.opening() == 1).await;
+    eventually("the first opening", async || workshop.opening() == 1).await;
     workshop.put(PRESS, "fail");
     workshop.put(PRESS, "hold to open");
     workshop.release(1);
-    eventually("the second opening", || workshop.opening() == 2).await;
+    eventually("the second opening", async || workshop.opening() == 2).await;
     assert_eq!(fixture.state("press", 1).state, ModelState::Loading, "nobody knows what was opened");
     workshop.release(1);
     fixture.until("press", ModelState::Ready).await;

@@ -1,12 +1,13 @@
 //! What a node does when there is more to do than it can: who has to go, and what it is told.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Executed, FaultCode};
 use tokio::task::JoinSet;
 
 use super::{
-    test_node::{Request, TestNode, config, eventually},
+    test_node::{Request, TestNode, config},
     workshop::Workshop,
 };
 
@@ -32,10 +33,10 @@ async fn a_full_node_sends_the_newest_of_the_lowest_priority_away_for_a_higher_o
         calls.spawn(async move { (name, fixture.send_for_report(x("press", priority)).await) });
     };
     send("runs", 3);
-    eventually("the run", || workshop.begun() == 1).await;
+    eventually("the run", async || workshop.begun() == 1).await;
     for (count, (name, priority)) in [("old", 3), ("new", 3), ("middle", 2)].into_iter().enumerate() {
         send(name, priority);
-        eventually("its place", || fixture.node.load().queued as usize == count + 1).await;
+        eventually("its place", async || fixture.node.load().queued as usize == count + 1).await;
     }
     let (low, _) = fixture.send_for_report(x("press", 3)).await.unwrap_err();
     assert_eq!((low.code, low.retry_after_ms.is_some()), (FaultCode::Busy, true));
@@ -53,7 +54,7 @@ async fn a_full_node_sends_the_newest_of_the_lowest_priority_away_for_a_higher_o
         calls.join_all().await.into_iter().map(|(name, answer)| (name, answer.is_ok())).collect();
     answered.sort_unstable();
     assert_eq!(answered, [("middle", true), ("old", true), ("runs", true), ("urgent", true)]);
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!(workshop.begun(), 4);
 }
 
@@ -74,10 +75,10 @@ async fn a_model_whose_own_queue_is_full_sends_away_its_own_and_nobody_elses() {
     };
     send("press runs", "press", 1);
     send("weld runs", "weld", 1);
-    eventually("the runs", || workshop.begun() == 2).await;
+    eventually("the runs", async || workshop.begun() == 2).await;
     send("weld waits", "weld", 3);
     send("press waits", "press", 2);
-    eventually("their places", || fixture.node.load().queued == 2).await;
+    eventually("their places", async || fixture.node.load().queued == 2).await;
 
     send("urgent", "press", 1);
     let (name, shed) = calls.join_next().await.unwrap().unwrap();

@@ -2,11 +2,12 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Executed, Fault, FaultCode, ModelState, ModelVersion, Parameter};
 use tokio::task::JoinSet;
 
 use super::{
-    test_node::{Answer, PATIENCE, Request, TestNode, config, eventually},
+    test_node::{Answer, Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::{ModelControl, NodeConfig};
@@ -56,12 +57,11 @@ fn send_all(fixture: &Arc<TestNode>, count: usize) -> JoinSet<Result<Answer, Fau
 
 /// Sends requests, none of which may fail, until a state is reached.
 async fn send_until(fixture: &Arc<TestNode>, is_reached: impl AsyncFn() -> bool) {
-    let send = async {
-        while !is_reached().await {
-            send_all(fixture, 4).join_all().await.into_iter().for_each(|response| drop(response.unwrap()));
-        }
-    };
-    tokio::time::timeout(PATIENCE, send).await.expect("the state is reached");
+    eventually("the state", async || {
+        send_all(fixture, 4).join_all().await.into_iter().for_each(|response| drop(response.unwrap()));
+        is_reached().await
+    })
+    .await;
 }
 
 /// Puts a version there whole: no look finds half of it.
@@ -98,7 +98,7 @@ async fn independent_steps_run_together_and_only_they_count_as_load() {
     workshop.put("chain/model.toml", &(CHAIN.replace("first.y", "input.x") + "z = \"first.y\"\n"));
     let fixture = floor(&workshop, |_| ()).await;
     let mut requests = send_all(&fixture, 1);
-    eventually("both steps", || workshop.begun() == 2).await;
+    eventually("both steps", async || workshop.begun() == 2).await;
     assert_eq!((fixture.node.load().running, fixture.node.load().queued), (2, 0));
     workshop.release(2);
     requests.join_next().await.unwrap().unwrap().unwrap();
@@ -110,7 +110,8 @@ async fn admitted_requests_finish_on_a_full_and_draining_node() {
     workshop.put("weld/model.toml", "[instances]\ncount = 1\n[queue]\nmax = 1\n");
     let fixture = floor(&workshop, |own| *own = config(&workshop.models(), 3, 1)).await;
     let admitted = send_all(&fixture, 3);
-    eventually("steps beyond both limits", || workshop.begun() == 4 && fixture.node.load().queued == 2).await;
+    eventually("steps beyond both limits", async || workshop.begun() == 4 && fixture.node.load().queued == 2)
+        .await;
     assert_eq!(fixture.send(request()).await.unwrap_err().code, FaultCode::Busy);
     fixture.node.drain();
     assert!(!fixture.node.finished(Duration::ZERO).await);
@@ -135,7 +136,7 @@ async fn a_deadline_or_a_caller_that_leaves_stops_the_step() {
     let workshop = chain("hold", "echo");
     let fixture = floor(&workshop, |_| ()).await;
     let left = send_all(&fixture, 1);
-    eventually("the first step", || workshop.begun() == 1).await;
+    eventually("the first step", async || workshop.begun() == 1).await;
     drop(left);
     assert!(fixture.node.finished(PATIENCE).await);
     let fault = fixture.send(request().within(Duration::from_millis(300))).await.unwrap_err();
@@ -154,7 +155,7 @@ async fn it_serves_only_while_its_models_do_and_finishes_what_it_began() {
     fixture.until("chain", ModelState::Ready).await;
 
     let mut begun = send_all(&fixture, 1);
-    eventually("the first step", || workshop.begun() == 1).await;
+    eventually("the first step", async || workshop.begun() == 1).await;
     fs::remove_dir_all(workshop.models().join("weld")).unwrap();
     fixture.until("chain", ModelState::Unavailable).await;
     assert_eq!(fixture.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
@@ -268,7 +269,7 @@ async fn an_older_pipeline_keeps_serving_but_is_never_revived_for_a_missing_mode
         "{fault}"
     );
     put_version(&workshop, "weld", 1, "echo");
-    eventually("version 2", || ready_versions(&restarted, "chain") == [2]).await;
+    eventually("version 2", async || ready_versions(&restarted, "chain") == [2]).await;
     restarted.unload("weld").await.unwrap();
     assert_eq!(restarted.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
 }

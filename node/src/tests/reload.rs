@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Executed, FaultCode, ModelInfo, ModelParams, ModelState, ModelVersion, NodeId, method};
 use tokio::{join, task::JoinSet};
 
 use super::{
-    test_node::{Request, TestNode, config, eventually},
+    test_node::{Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::{ModelControl, Node, NodeConfig};
@@ -46,7 +47,7 @@ fn listed(fixture: &TestNode, model: &str) -> Vec<(u64, ModelState)> {
 }
 
 async fn until_listed(fixture: &TestNode, model: &str, versions: &[(u64, ModelState)]) {
-    eventually(&format!("{model} as {versions:?}"), || listed(fixture, model) == versions).await;
+    eventually(&format!("{model} as {versions:?}"), async || listed(fixture, model) == versions).await;
 }
 
 const READY: ModelState = ModelState::Ready;
@@ -78,12 +79,12 @@ async fn a_new_version_takes_over_under_load_without_an_error() {
     }
     for version in 2..5 {
         let before = answered.load(Ordering::Acquire);
-        eventually("some answers", || before + 20 < answered.load(Ordering::Acquire)).await;
+        eventually("some answers", async || before + 20 < answered.load(Ordering::Acquire)).await;
         workshop.put(&format!("press/{version}/model.onnx"), "echo");
         until_listed(&fixture, "press", &[(version, READY)]).await;
     }
     let before = answered.load(Ordering::Acquire);
-    eventually("answers of the last", || before + 20 < answered.load(Ordering::Acquire)).await;
+    eventually("answers of the last", async || before + 20 < answered.load(Ordering::Acquire)).await;
     stop.store(true, Ordering::Release);
     for versions in callers.join_all().await {
         assert!(versions.is_sorted(), "no caller is sent back to an older version: {versions:?}");
@@ -92,7 +93,7 @@ async fn a_new_version_takes_over_under_load_without_an_error() {
     let old = fixture.send(x("press").version(1)).await.unwrap_err();
     assert_eq!(old.code, FaultCode::ModelNotFound);
     assert!(old.message.contains("serve the latest version") && old.message.contains("which is 4"), "{old}");
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
 }
 
 #[tokio::test]
@@ -106,7 +107,7 @@ async fn a_version_that_does_not_load_leaves_the_old_one_and_says_why() {
 
     workshop.put("press/1/model.onnx", "scrap, too");
     let note = || fixture.state("press", 1).reason.unwrap_or_default();
-    eventually("the note", || note().contains("what was loaded before keeps serving")).await;
+    eventually("the note", async || note().contains("what was loaded before keeps serving")).await;
     assert_eq!(fixture.send(x("press")).await.unwrap().version, ModelVersion(1));
 
     workshop.put("press/2/model.onnx", "echo");
@@ -162,12 +163,12 @@ async fn a_change_of_the_settings_loads_anew_and_chooses_anew() {
     until_listed(&fixture, "press", &[(1, READY), (2, READY)]).await;
     workshop.put("press/model.toml", "versions = [1]\n[instances]\ncount = 3\n");
     until_listed(&fixture, "press", &[(1, READY)]).await;
-    eventually("its instances", || fixture.state("press", 1).slots == 3).await;
+    eventually("its instances", async || fixture.state("press", 1).slots == 3).await;
     // Whole: a look at the file while it is empty would let version 2 take over.
     workshop.put("press/.part", "verions = [2]\n");
     fs::rename(workshop.models().join("press/.part"), workshop.models().join("press/model.toml")).unwrap();
     let note = || fixture.state("press", 1).reason.unwrap_or_default();
-    eventually("the mistake", || note().contains("did you mean \"versions\"")).await;
+    eventually("the mistake", async || note().contains("did you mean \"versions\"")).await;
     assert_eq!(fixture.send(x("press")).await.unwrap().version, ModelVersion(1));
 }
 
@@ -239,7 +240,7 @@ async fn the_first_request_loads_its_model_and_waits_for_it() {
     assert_eq!(workshop.opening(), 0);
 
     let meanwhile = async {
-        eventually("the loading", || workshop.opening() == 1).await;
+        eventually("the loading", async || workshop.opening() == 1).await;
         let late = fixture.send(x("press").within(Duration::from_millis(50))).await.unwrap_err();
         assert_eq!((late.code, late.executed), (FaultCode::DeadlineExceeded, Executed::No));
         assert_eq!(listed(&fixture, "press"), [(1, ModelState::Loading)]);
@@ -283,15 +284,15 @@ async fn a_call_whose_caller_went_away_waits_for_no_model() {
     let mut press = Box::pin(fixture.send(x("press")));
     tokio::select! {
         answer = &mut press => panic!("{answer:?}"),
-        () = eventually("the loading", || workshop.opening() == 1) => {}
+        () = eventually("the loading", async || workshop.opening() == 1) => {}
     }
     let mut weld = Box::pin(fixture.send(x("weld").within(Duration::from_secs(3600))));
     tokio::select! {
         answer = &mut weld => panic!("{answer:?}"),
-        () = eventually("both wait for the load", || waiting() == 2) => {}
+        () = eventually("both wait for the load", async || waiting() == 2) => {}
     }
     drop(weld);
-    eventually("one waits for the load", || waiting() == 1).await;
+    eventually("one waits for the load", async || waiting() == 1).await;
     workshop.release(1);
     press.await.unwrap();
     // After the order for weld: nobody waited for that any more.
@@ -305,7 +306,7 @@ async fn a_node_that_leaves_keeps_no_call_waiting_for_a_model() {
     let workshop = Workshop::with(&[("press.onnx", "hold to open")]);
     let fixture = floor_with(&workshop, on_demand).await;
     let leaving = async {
-        eventually("the loading", || workshop.opening() == 1).await;
+        eventually("the loading", async || workshop.opening() == 1).await;
         fixture.node.drain();
     };
     let (told, ()) = join!(fixture.send(x("press")), leaving);
@@ -322,7 +323,7 @@ async fn a_node_ends_when_who_hands_calls_on_has_let_go_of_it() {
     // As the loader does, with calls that waited for a model.
     let node_state = Arc::clone(&node.service().node_state);
     let ending = std::thread::spawn(move || drop(node));
-    eventually("the last handle's end", || Arc::strong_count(&node_state) == 1).await;
+    eventually("the last handle's end", async || Arc::strong_count(&node_state) == 1).await;
     // Waits for nobody: the loader would wait for itself.
     drop(node_state);
     ending.join().unwrap();
@@ -345,10 +346,10 @@ async fn models_that_nobody_asks_for_make_room() {
     tokio::time::sleep(Duration::from_millis(5)).await;
     fixture.send(x("press")).await.unwrap();
     let running = async {
-        eventually("the run", || listed(&fixture, "saw") == [(1, READY)]).await;
+        eventually("the run", async || listed(&fixture, "saw") == [(1, READY)]).await;
         assert_eq!(listed(&fixture, "weld"), [(1, UNAVAILABLE)], "the least recently used");
         assert_eq!(listed(&fixture, "press"), [(1, READY)]);
-        eventually("its run", || workshop.begun() >= 4).await;
+        eventually("its run", async || workshop.begun() >= 4).await;
         assert!(fixture.send(x("weld")).await.is_ok(), "in the place of press, for saw is at work");
         assert_eq!(listed(&fixture, "press"), [(1, UNAVAILABLE)]);
         workshop.release(1);
@@ -384,7 +385,7 @@ async fn the_end_of_a_node_waits_for_who_looks_after_its_repository() {
     (config.control, config.on_demand) = (watch(), true);
     let id = lineside_wire::NodeId::from_bytes([1; 16]);
     let node = crate::Node::with_engine(config, id, workshop.engine()).unwrap();
-    eventually("the scan", || node.ready()).await;
+    eventually("the scan", async || node.ready()).await;
     drop(node);
     assert!(workshop.is_left());
 }

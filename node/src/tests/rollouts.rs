@@ -3,13 +3,14 @@
 use std::{fs, time::Duration};
 
 use lineside_mesh::Outbound;
+use lineside_testing::eventually;
 use lineside_wire::{
     ModelInfo, ModelParams, ModelState, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
     RolloutResult, RolloutState, decode_part, method,
 };
 
 use super::{
-    test_node::{Request, TestNode, config, eventually},
+    test_node::{Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::{ModelControl, RolloutWord};
@@ -42,14 +43,19 @@ fn listed(fixture: &TestNode) -> Vec<(u64, ModelState)> {
 /// Calls the model, each call answered, until its versions are as wanted; gives which ones answered.
 async fn call_until(fixture: &TestNode, wanted: &[(u64, ModelState)]) -> Vec<u64> {
     let mut versions = Vec::new();
-    for _ in 0..10_000 {
-        if listed(fixture) == wanted {
-            return versions;
+    eventually(&format!("{wanted:?}"), async || {
+        // Each step of a rollout needs five responses.
+        for _ in 0..5 {
+            if listed(fixture) == wanted {
+                return Ok(());
+            }
+            let answer = fixture.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
+            versions.push(answer.expect("every call is answered").version.0);
         }
-        let answer = fixture.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
-        versions.push(answer.expect("every call is answered").version.0);
-    }
-    panic!("never {wanted:?}, but {:?}", listed(fixture));
+        Err(format!("{:?}", listed(fixture)))
+    })
+    .await;
+    versions
 }
 
 async fn ask(fixture: &TestNode, order: Option<RolloutOrder>) -> RolloutResult {
@@ -83,7 +89,7 @@ async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_p
     let again = floor(&workshop).await;
     assert_eq!(listed(&again), [(1, READY), (2, UNAVAILABLE)], "also after a restart");
     ask(&again, Some(RolloutOrder::Promote)).await;
-    eventually("the version that a person wants", || listed(&again) == [(2, READY)]).await;
+    eventually("the version that a person wants", async || listed(&again) == [(2, READY)]).await;
     assert_eq!(ask(&again, None).await.rollouts[0].state, RolloutState::Proved);
 }
 
@@ -98,7 +104,7 @@ async fn a_good_version_takes_over_step_by_step_and_copies_of_calls_are_answered
     assert!(versions.contains(&2), "{versions:?}");
     // One that comes without a word takes over at once.
     put(&workshop, 3, "echo", &[("model.toml", "")]);
-    eventually("the next one", || listed(&fixture) == [(3, READY)]).await;
+    eventually("the next one", async || listed(&fixture) == [(3, READY)]).await;
 }
 
 #[tokio::test]
@@ -108,7 +114,7 @@ async fn what_another_node_has_decided_holds_here() {
     let fixture = floor(&workshop).await;
     fixture.node.rollouts_elsewhere(&[], &[]);
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
+    eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
     let rollout = ask(&fixture, None).await.rollouts.remove(0);
     assert_eq!(
         (rollout.state, rollout.step.as_str()),
@@ -118,7 +124,7 @@ async fn what_another_node_has_decided_holds_here() {
 
     let running = fixture.state("press", 2).engine.unwrap().rollout.unwrap();
     fixture.node.rollouts_elsewhere(&[back(running)], &[]);
-    eventually("the version before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
+    eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
 }
 
 #[tokio::test]
@@ -131,7 +137,7 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
     let told = first.state("press", 2).engine.unwrap().rollout.unwrap();
     assert_eq!(told.state, RolloutState::Proved);
     first.node.rollouts_elsewhere(&[back(told.clone())], &[]);
-    eventually("the version before", || listed(&first) == [(1, READY), (2, UNAVAILABLE)]).await;
+    eventually("the version before", async || listed(&first) == [(1, READY), (2, UNAVAILABLE)]).await;
     drop(first);
 
     // A node that has seen nothing of all that.
@@ -140,7 +146,7 @@ async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
     assert_eq!(listed(&second), [(2, READY)]);
     assert!(ask(&second, None).await.rollouts.is_empty(), "it was compared with none");
     second.node.rollouts_elsewhere(&[back(told)], &[]);
-    eventually("the version before", || listed(&second) == [(1, READY), (2, UNAVAILABLE)]).await;
+    eventually("the version before", async || listed(&second) == [(1, READY), (2, UNAVAILABLE)]).await;
 }
 
 #[tokio::test]
@@ -149,16 +155,16 @@ async fn a_rollout_ends_when_one_of_its_versions_serves_no_longer() {
     workshop.put("press/model.toml", "rollout = \"10%\"");
     let fixture = floor(&workshop).await;
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
+    eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
     let params = ModelParams { model: "press".parse().unwrap(), version: Some(ModelVersion(2)) };
     fixture.call(Outbound::new(method::MODELS_UNLOAD, params)).await.unwrap();
-    eventually("the end of the first", || fixture.node.rollouts().is_empty()).await;
+    eventually("the end of the first", async || fixture.node.rollouts().is_empty()).await;
     assert_eq!(listed(&fixture), [(1, READY), (2, UNAVAILABLE)]);
 
     put(&workshop, 3, "echo", &[]);
-    eventually("the next one", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE), (3, READY)]).await;
+    eventually("the next one", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE), (3, READY)]).await;
     fs::remove_dir_all(workshop.models().join("press/1")).unwrap();
-    eventually("the end of the second", || fixture.node.rollouts().is_empty()).await;
+    eventually("the end of the second", async || fixture.node.rollouts().is_empty()).await;
     assert_eq!(listed(&fixture), [(2, UNAVAILABLE), (3, READY)]);
 }
 
@@ -168,9 +174,9 @@ async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
     workshop.put("press/model.toml", "rollout = \"10%\"");
     let fixture = floor(&workshop).await;
     put(&workshop, 2, "echo", &[]);
-    eventually("both", || listed(&fixture) == [(1, READY), (2, READY)]).await;
+    eventually("both", async || listed(&fixture) == [(1, READY), (2, READY)]).await;
     ask(&fixture, Some(RolloutOrder::Abort)).await;
-    eventually("the version before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
+    eventually("the version before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
     assert!(crate::is_by_order(&fixture.state("press", 2).reason.unwrap()));
 }
 
@@ -183,9 +189,9 @@ async fn a_version_serves_only_with_the_answers_that_lie_beside_it() {
         format!(r#"{{"id": "7", "inputs": {inputs}, "outputs": [{{"name": "y", "data": {output}}}]}}"#)
     };
     put(&workshop, 2, "echo", &[("golden/part-7.json", &golden("[1, 3]"))]);
-    eventually("the one before", || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
+    eventually("the one before", async || listed(&fixture) == [(1, READY), (2, UNAVAILABLE)]).await;
     let reason = fixture.state("press", 2).reason.unwrap();
     assert_eq!(reason, "golden/part-7.json: the output \"y\" is 2.5 at index 1, and should be 3");
     workshop.put("press/2/golden/part-7.json", &golden("[1.0005, 2.5]"));
-    eventually("the new one", || listed(&fixture) == [(2, READY)]).await;
+    eventually("the new one", async || listed(&fixture) == [(2, READY)]).await;
 }

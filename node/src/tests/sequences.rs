@@ -4,15 +4,12 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use lineside_wire::{Datatype, Executed, Fault, FaultCode, ModelStatistics, Parameter, TensorSpec};
 use tempfile::TempDir;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::task::JoinSet;
 
 use super::{
     graph::{FLOAT, Network, Type},
     onnx::{library, models},
-    test_node::{Answer, PATIENCE, Request, TestNode, config},
+    test_node::{Answer, HOUR, Request, TestNode, config},
 };
 use crate::{
     Node, NodeConfig,
@@ -116,29 +113,18 @@ async fn what_does_not_run_leaves_its_sequence_as_it_was() {
 
 #[tokio::test]
 async fn a_sequence_that_is_idle_for_too_long_makes_room() {
-    let (fixture, _home) = accumulates(&format!("{STATES}idle_timeout = \"1s\"\nmax = 1\n")).await;
+    let (fixture, _home) = accumulates(&format!("{STATES}idle_timeout = \"1h\"\nmax = 1\n")).await;
     let start = |id: &str| with(x(&[1.0]).session(id), START);
-    let until = Instant::now() + PATIENCE;
-    let refused = loop {
-        let begun = Instant::now();
-        total(&fixture, start("one")).await;
-        if let Err(refused) = fixture.send(start("other")).await {
-            break refused;
-        }
-        // On a busy machine the first can be idle for too long already.
-        assert!(Duration::from_secs(1) <= begun.elapsed() && begun < until, "there was a second place");
-        drop(fixture.send(with(x(&[1.0]).session("other"), END)).await);
-    };
+    total(&fixture, start("one")).await;
+    fixture.expire(HOUR / 2).await;
+    let refused = fault(&fixture, start("other")).await;
     assert_eq!((refused.code, refused.executed), (FaultCode::Busy, Executed::No));
-    assert!(refused.retry_after_ms.is_some_and(|wait| wait <= 1_000), "{refused:?}");
-    while let Err(refused) = fixture.send(start("other")).await {
-        assert_eq!(refused.code, FaultCode::Busy);
-        assert!(Instant::now() < until, "no place came");
-        sleep(Duration::from_millis(20)).await;
-    }
+    assert!(refused.retry_after_ms.is_some_and(|wait| wait <= 3_600_000), "{refused:?}");
+    fixture.expire(HOUR).await;
+    total(&fixture, start("other")).await;
     let lost = fault(&fixture, x(&[1.0]).session("one")).await;
     assert_eq!(lost.code, FaultCode::SequenceLost);
-    assert!(lost.message.contains("idle for more than 1s"), "{lost}");
+    assert!(lost.message.contains("idle for more than 3600s"), "{lost}");
 }
 
 fn state(answer: &Answer) -> lineside_wire::Tensor {

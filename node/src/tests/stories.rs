@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_mesh::Outbound;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     Empty, Executed, FaultCode, Health, ModelInfo, ModelParams, ModelState, ModelVersion, ModelsResult,
     decode_part, method,
@@ -10,7 +11,7 @@ use lineside_wire::{
 use tokio::{join, time::sleep};
 
 use super::{
-    test_node::{Answer, Request, TestNode, config, eventually},
+    test_node::{Answer, Request, TestNode, config},
     workshop::Workshop,
 };
 use crate::{Node, NodeError};
@@ -34,7 +35,7 @@ async fn a_full_node_says_busy_at_once_and_serves_on() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 1).await;
     let refused = async {
-        eventually("the first run", || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
+        eventually("the first run", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         let (fault, report) = fixture.send_for_report(x("press")).await.unwrap_err();
         workshop.release(2);
         (fault, report.expect("a refusal carries the load"))
@@ -45,7 +46,7 @@ async fn a_full_node_says_busy_at_once_and_serves_on() {
     assert_eq!((report.load.running, report.load.queued, report.load.slots), (1, 1, 1));
     assert!(is_echo(&first.unwrap()) && is_echo(&second.unwrap()));
     assert_eq!(workshop.begun(), 2);
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!((fixture.node.load().running, fixture.node.load().queued), (0, 0));
 }
 
@@ -54,14 +55,14 @@ async fn a_call_that_would_wait_too_long_is_told_how_long() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 9).await;
     let (slow, ()) = join!(fixture.send(x("press")), async {
-        eventually("the run", || workshop.begun() == 1).await;
+        eventually("the run", async || workshop.begun() == 1).await;
         sleep(Duration::from_millis(300)).await;
         workshop.release(1);
     });
     assert!(300_000 <= slow.unwrap().report.run_us);
 
     let refused = async {
-        eventually("the second run", || workshop.begun() == 2).await;
+        eventually("the second run", async || workshop.begun() == 2).await;
         let fault = fixture.send(x("press").within(Duration::from_millis(200))).await.unwrap_err();
         workshop.release(1);
         fault
@@ -77,7 +78,7 @@ async fn a_call_whose_time_ran_out_in_the_queue_is_not_run() {
     let fixture = floor(&workshop, 1, 9).await;
     let short = Duration::from_millis(200);
     let late = async {
-        eventually("the first run", || workshop.begun() == 1).await;
+        eventually("the first run", async || workshop.begun() == 1).await;
         let told = fixture.send_for_report(x("press").within(short)).await.unwrap_err();
         workshop.release(1);
         told
@@ -96,11 +97,11 @@ async fn a_cancelled_call_is_not_run() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 9).await;
     let cancelling = async {
-        eventually("the first run", || workshop.begun() == 1).await;
+        eventually("the first run", async || workshop.begun() == 1).await;
         let mut second = Box::pin(fixture.send(x("press")));
         tokio::select! {
             answer = &mut second => panic!("{answer:?}"),
-            () = eventually("its place", || fixture.node.load().queued == 1) => {}
+            () = eventually("its place", async || fixture.node.load().queued == 1) => {}
         }
         drop(second);
         // On the same stream, so behind the cancellation.
@@ -109,7 +110,7 @@ async fn a_cancelled_call_is_not_run() {
     };
     let (first, ()) = join!(fixture.send(x("press")), cancelling);
     assert!(is_echo(&first.unwrap()));
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!(workshop.begun(), 1);
 }
 
@@ -118,7 +119,7 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
     let workshop = Workshop::with(&[("press.onnx", "hold"), ("weld.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 3).await;
     let second = async {
-        eventually("the first runs", || workshop.begun() == 2).await;
+        eventually("the first runs", async || workshop.begun() == 2).await;
         let mut gone = [Box::pin(fixture.send(x("press"))), Box::pin(fixture.send(x("weld")))];
         let kept = fixture.send(x("press"));
         let crowded = async {
@@ -126,13 +127,12 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
             tokio::select! {
                 answer = press => panic!("{answer:?}"),
                 answer = weld => panic!("{answer:?}"),
-                () = eventually("a full queue", || fixture.node.load().queued == 3) => {}
+                () = eventually("a full queue", async || fixture.node.load().queued == 3) => {}
             }
             drop(gone);
-            // On the same stream, so behind the cancellations.
-            fixture.ask::<ModelsResult>(method::MODELS_LIST).await.unwrap();
+            eventually("two free places", async || fixture.node.load().queued == 1).await;
             let (late, later, ()) = join!(fixture.send(x("weld")), fixture.send(x("press")), async {
-                eventually("their places", || fixture.node.load().queued == 3).await;
+                eventually("their places", async || fixture.node.load().queued == 3).await;
                 assert_eq!(fixture.send(x("weld")).await.unwrap_err().code, FaultCode::Busy);
                 workshop.release(9);
             });
@@ -143,7 +143,7 @@ async fn callers_that_went_away_keep_nobody_out_of_a_full_queue() {
     };
     let (press, weld, ()) = join!(fixture.send(x("press")), fixture.send(x("weld")), second);
     assert!(is_echo(&press.unwrap()) && is_echo(&weld.unwrap()));
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!((workshop.begun(), fixture.node.load().queued), (5, 0));
 }
 
@@ -156,7 +156,7 @@ async fn a_panic_costs_one_call_and_the_session_is_replaced() {
         assert_eq!(fault.code, FaultCode::Internal);
         assert!(fault.message.contains("the backend panicked while press ran"), "{fault}");
     }
-    eventually("the last replacement", || workshop.opened() == 2 + 3).await;
+    eventually("the last replacement", async || workshop.opened() == 2 + 3).await;
     workshop.put("press.onnx", "scrap");
     assert_eq!(fixture.send(x("press")).await.unwrap_err().code, FaultCode::Internal);
     fixture.until("press", ModelState::Unavailable).await;
@@ -175,7 +175,7 @@ async fn a_draining_node_finishes_what_it_has_and_takes_no_more() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
     let fixture = floor(&workshop, 1, 9).await;
     let draining = async {
-        eventually("both calls", || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
+        eventually("both calls", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         fixture.node.drain();
         let refused = fixture.send(x("press")).await.unwrap_err();
         assert_eq!((refused.code, refused.retryable), (FaultCode::Draining, true));
@@ -184,7 +184,7 @@ async fn a_draining_node_finishes_what_it_has_and_takes_no_more() {
         assert!(health.live && !health.ready);
         assert!(!fixture.node.finished(Duration::from_millis(20)).await);
         workshop.release(2);
-        assert!(fixture.node.finished(Duration::from_secs(20)).await);
+        assert!(fixture.node.finished(PATIENCE).await);
     };
     let (first, second, ()) = join!(fixture.send(x("press")), fixture.send(x("press")), draining);
     assert!(is_echo(&first.unwrap()) && is_echo(&second.unwrap()));
@@ -201,7 +201,7 @@ async fn an_unloaded_model_finishes_its_calls_and_comes_back_by_a_load() {
         workshop.release(2);
     };
     let unloading = async {
-        eventually("both calls", || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
+        eventually("both calls", async || workshop.begun() == 1 && fixture.node.load().queued == 1).await;
         fixture.unload("press").await.unwrap()
     };
     let (first, second, unloaded, ()) =
@@ -222,7 +222,7 @@ async fn the_start_does_not_wait_for_the_models() {
     let workshop = Workshop::with(&[("press.onnx", "hold to open"), ("weld.onnx", "hold to open")]);
     let fixture = TestNode::with_engine(config(&workshop.models(), 1, 9), workshop.engine());
     let changed = fixture.node.changed();
-    eventually("the loading", || workshop.opening() == 1).await;
+    eventually("the loading", async || workshop.opening() == 1).await;
     assert!(!fixture.node.ready());
     assert_eq!(fixture.state("weld", 1).state, ModelState::Loading);
     let fault = fixture.send(x("press")).await.unwrap_err();
@@ -309,7 +309,7 @@ async fn the_end_of_a_node_waits_for_its_threads() {
     let workshop = Workshop::with(&[("press.onnx", "echo"), ("weld.onnx", "hold to open")]);
     let id = lineside_wire::NodeId::from_bytes([1; 16]);
     let node = Node::with_engine(config(&workshop.models(), 3, 9), id, workshop.engine()).unwrap();
-    eventually("the loading", || workshop.opening() == 1).await;
+    eventually("the loading", async || workshop.opening() == 1).await;
     workshop.release(3);
     drop(node);
     assert!(workshop.is_left());
@@ -325,7 +325,8 @@ async fn a_session_runs_on_its_own_thread_and_yields_to_the_network() {
         let Some((head, fields)) = stat.rsplit_once(") ") else { return false };
         head.ends_with("(lineside-saw-0") && fields.split(' ').nth(16) == Some("5")
     };
-    let any = || std::fs::read_dir("/proc/self/task").unwrap().any(|task| is_nice(task.unwrap().path()));
+    let any =
+        async || std::fs::read_dir("/proc/self/task").unwrap().any(|task| is_nice(task.unwrap().path()));
     eventually("a thread of lower priority", any).await;
 }
 
@@ -348,6 +349,6 @@ async fn many_calls_at_once_are_all_answered_and_leave_nothing_behind() {
             ),
         }
     }
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!((fixture.node.load().running, fixture.node.load().queued), (0, 0));
 }

@@ -5,9 +5,10 @@ mod pipelines;
 mod reports;
 mod texts;
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use image::{ExtendedColorType, ImageEncoder as _, codecs::png::PngEncoder};
+use lineside_testing::PATIENCE;
 use lineside_wire::{
     Datatype, Executed, Fault, FaultCode, ModelState, ModelVersion, Spent, Task, VersionPolicy,
 };
@@ -193,5 +194,5 @@ async fn a_node_counts_what_its_models_do_until_they_are_unloaded() {
     fixture.unload("press").await.unwrap();
     fixture.load("press").await.unwrap();
     assert_eq!(of("press").await.success.count, 0);
-    assert!(fixture.node.finished(Duration::from_secs(20)).await);
+    assert!(fixture.node.finished(PATIENCE).await);
 }

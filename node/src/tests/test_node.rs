@@ -13,6 +13,7 @@ use lineside_certs::{Authority, Identity, Subject};
 use lineside_mesh::{CallFailure, Destination, Mesh, MeshConfig, Outbound, Reply, testing::TestPresence};
 use lineside_node_repository::ClusterModels;
 use lineside_node_runtime::backend::Backend;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     CallContext, Datatype, Empty, Fault, InferParams, InferResult, ModelInfo, ModelParams, ModelState,
     ModelStatistics, ModelVersion, ModelsResult, NodeId, Parameter, Parameters, Role, RunReport,
@@ -21,21 +22,16 @@ use lineside_wire::{
 };
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::{ModelControl, Node, NodeConfig};
+use crate::{ModelControl, Node, NodeConfig, cancellation::Canceller};
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of a request that sets none. It is so long because a node rejects a request by its predicted wait, and one
+/// frozen run inflates that for every request in the queue.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Waits for a state that nobody announces.
-pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let wait = async {
-        while !holds() {
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} never came"));
-}
+/// A timeout that only [`TestNode::expire`] reaches.
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
 
 /// How many sessions and how long a queue.
 pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeConfig {
@@ -43,7 +39,8 @@ pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeCo
         models: models.to_owned(),
         sessions: NonZeroUsize::new(sessions).unwrap(),
         queue_max: NonZeroUsize::new(queue_max).unwrap(),
-        adaptive: true,
+        // An adaptive limit would fall after a freeze. `queue::simulation` tests it.
+        adaptive: false,
         library: PathBuf::new(),
         control: ModelControl::Explicit { load: None },
         on_demand: false,
@@ -76,6 +73,7 @@ impl TestNode {
     }
 
     pub(super) fn around(start: impl FnOnce(NodeId) -> Node) -> Self {
+        lineside_mesh::testing::set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         let identity = |role, name: &str| {
@@ -116,7 +114,16 @@ impl TestNode {
     }
 
     pub(super) async fn until(&self, name: &str, state: ModelState) {
-        eventually(state.as_str(), || self.state(name, 1).state == state).await;
+        eventually(state.as_str(), async || self.state(name, 1).state == state).await;
+    }
+
+    pub(super) fn canceller(&self) -> Arc<Canceller> {
+        Arc::clone(&self.node.service().node_state.watch)
+    }
+
+    /// Times out whatever is due within `time` from now: queued requests, runs and idle sequences.
+    pub(super) async fn expire(&self, time: Duration) {
+        self.canceller().look_at(Instant::now() + time).await;
     }
 
     pub(super) async fn call<P: serde::Serialize>(
@@ -227,7 +234,7 @@ impl Request {
             task: None,
             classification: Default::default(),
         };
-        Self { params, tensors: Vec::new(), context: CallContext::default() }
+        Self { params, tensors: Vec::new(), context: CallContext::default() }.within(REQUEST_TIMEOUT)
     }
 
     pub(super) fn version(mut self, version: u64) -> Self {
@@ -303,6 +310,11 @@ impl Request {
 
     pub(super) fn within(mut self, time: Duration) -> Self {
         self.context.timeout_us = Some(u64::try_from(time.as_micros()).unwrap());
+        self
+    }
+
+    pub(super) fn without_timeout(mut self) -> Self {
+        self.context.timeout_us = None;
         self
     }
 

@@ -9,6 +9,7 @@ use std::{
 
 use lineside_node_repository::{Files, scan::ScannedModel, settings::Source};
 use lineside_node_runtime::validation::{ValidationConfig, ValidationResult, ValidationTarget, validate};
+use lineside_testing::PATIENCE;
 use lineside_wire::{FaultCode, ModelState};
 use tempfile::TempDir;
 
@@ -22,9 +23,6 @@ use crate::{Node, NodeConfig};
 
 /// Makes this test binary a trial's child.
 const CHILD: &str = "LINESIDE_TEST_TRIAL";
-
-/// Enough for a child on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const GIB: u64 = 1 << 30;
 

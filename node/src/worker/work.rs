@@ -187,7 +187,7 @@ impl Work<'_> {
 
     /// Answers a call whose run was stopped, because nobody waits for it any more.
     pub(super) fn fail_stopped(self, job: QueuedRequest, runs: &[Run], took: Duration) {
-        let fault = still_wanted(&job).err().unwrap_or_else(cancelled);
+        let fault = if job.reply.cancelled().is_set() { cancelled() } else { timed_out() };
         self.fail(job, &fault, runs, took);
     }
 
@@ -218,14 +218,18 @@ fn cancelled() -> Fault {
     Fault::new(FaultCode::Cancelled, "the caller cancelled the call while it ran")
 }
 
+fn timed_out() -> Fault {
+    let text = "the request timed out while it ran; the rest of it was not run";
+    Fault::new(FaultCode::DeadlineExceededRunning, text)
+}
+
 /// Whether anybody waits for the rest of a call that is being worked on.
 pub(super) fn still_wanted(job: &QueuedRequest) -> Result<(), Fault> {
     if job.reply.cancelled().is_set() {
         return Err(cancelled());
     }
     if job.deadline <= Instant::now() {
-        let text = "the request timed out while it ran; the rest of it was not run";
-        return Err(Fault::new(FaultCode::DeadlineExceededRunning, text));
+        return Err(timed_out());
     }
     Ok(())
 }

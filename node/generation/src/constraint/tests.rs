@@ -1,14 +1,14 @@
 //! What masks allow, and what they cost:
-//! `cargo test --release -p lineside-node-generation --lib masks -- --nocapture` prints it.
+//! `cargo test --release -p lineside-node-generation --lib published -- --ignored --nocapture` prints it.
 
 use std::{
     env,
     ffi::OsString,
     io::{self, Read as _},
-    thread::sleep,
     time::Duration,
 };
 
+use lineside_testing::eventually_blocking;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
@@ -39,21 +39,20 @@ fn validator() -> SchemaValidator {
     SchemaValidator { program: "/usr/bin/env".into(), arguments }
 }
 
-/// The tokenizer of SmolLM2 where it was fetched, with 49,152 tokens; else that of the toy models.
-fn tokenizer() -> TextTokenizer {
-    let fetched = concat!(env!("CARGO_MANIFEST_DIR"), "/../../models/real/smollm2/1/tokenizer.json");
-    TextTokenizer::new(&std::fs::read(fetched).unwrap_or_else(|_| bytes_file())).unwrap()
+fn toy_tokenizer() -> Arc<TextTokenizer> {
+    Arc::new(TextTokenizer::new(&bytes_file()).unwrap())
 }
 
 fn compiled(constraints: &Constraints, schema: &Value) -> Result<Constraint, Fault> {
     let format = ResponseFormat::Schema(serde_json::value::to_raw_value(schema).unwrap());
-    loop {
-        let compiled = constraints.compile(grammar(&format, None).unwrap().unwrap(), &[]);
-        let pause = compiled.as_ref().err().and_then(|fault| fault.retry_after_ms);
-        // Behind a trial that took long there is a pause, which a slow machine gets to see.
-        let Some(pause) = pause else { return compiled };
-        sleep(Duration::from_millis(pause));
-    }
+    eventually_blocking("a validator that is not busy", || {
+        // Skips the back-off that follows a long validation.
+        constraints.free_at.set(Instant::now());
+        match constraints.compile(grammar(&format, None).unwrap().unwrap(), &[]) {
+            Err(fault) if fault.retry_after_ms.is_some() => Err(fault.to_string()),
+            compiled => Ok(compiled),
+        }
+    })
 }
 
 /// Writes a text token by token, as a model does that likes nothing else; and how long each choice took.
@@ -72,8 +71,11 @@ fn write(constraint: &mut Constraint, tokens: &[u32], vocabulary: usize) -> Resu
 
 #[test]
 fn masks_cost_little_beside_a_step_of_the_model() {
-    let tokenizer = Arc::new(tokenizer());
-    let constraints = Constraints::new(Arc::clone(&tokenizer), Vec::new(), None);
+    check_masks(&toy_tokenizer());
+}
+
+fn check_masks(tokenizer: &Arc<TextTokenizer>) {
+    let constraints = Constraints::new(Arc::clone(tokenizer), Vec::new(), None);
     let schema = json!({
         "type": "object",
         "properties": {
@@ -116,8 +118,11 @@ fn masks_cost_little_beside_a_step_of_the_model() {
 
 #[test]
 fn a_schema_that_takes_too_much_work_ends_its_own_text() {
-    let tokenizer = Arc::new(tokenizer());
-    let constraints = Constraints::new(Arc::clone(&tokenizer), Vec::new(), None);
+    check_work_limit(&toy_tokenizer());
+}
+
+fn check_work_limit(tokenizer: &Arc<TextTokenizer>) {
+    let constraints = Constraints::new(Arc::clone(tokenizer), Vec::new(), None);
     // At each name, any of those behind it could come.
     let names = (0..3_000).map(|number| (format!("p{number}"), json!({"type": "string"})));
     let slow = json!({"type": "object", "properties": names.collect::<Map<_, _>>()});
@@ -130,7 +135,11 @@ fn a_schema_that_takes_too_much_work_ends_its_own_text() {
 
 #[test]
 fn a_long_chain_of_references_leaves_the_node_alive() {
-    let constraints = Constraints::new(Arc::new(tokenizer()), Vec::new(), None);
+    check_reference_chain(&toy_tokenizer());
+}
+
+fn check_reference_chain(tokenizer: &Arc<TextTokenizer>) {
+    let constraints = Constraints::new(Arc::clone(tokenizer), Vec::new(), None);
     let links = (1..10_000).map(|next| json!({"$ref": format!("#/$defs/{next}")}));
     let links: Vec<_> = links.chain([json!({"type": "null"})]).collect();
     // Refused or met: either is well.
@@ -177,7 +186,11 @@ fn doubled(times: usize) -> Value {
 
 #[test]
 fn a_short_schema_that_would_take_gigabytes_is_refused_and_others_are_not_disturbed() {
-    let constraints = Constraints::new(Arc::new(tokenizer()), Vec::new(), Some(validator()));
+    check_memory_limit(&toy_tokenizer());
+}
+
+fn check_memory_limit(tokenizer: &Arc<TextTokenizer>) {
+    let constraints = Constraints::new(Arc::clone(tokenizer), Vec::new(), Some(validator()));
     let long = doubled(40);
     assert!(long.to_string().len() < 10_000);
     for _ in 0..2 {
@@ -193,6 +206,18 @@ fn a_short_schema_that_would_take_gigabytes_is_refused_and_others_are_not_distur
     // In the library's own words, though another process has heard them.
     let wrong = compiled(&constraints, &json!({"allOf": [{"type": "weld"}, {}]})).map(drop).unwrap_err();
     assert!(wrong.message.contains("weld"), "{wrong}");
+}
+
+#[test]
+#[ignore = "needs published models"]
+fn masks_and_limits_hold_for_a_published_vocabulary() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../models/real/smollm2/1/tokenizer.json");
+    let file = std::fs::read(path).expect("`just models smollm2` has made the tokenizer");
+    let tokenizer = Arc::new(TextTokenizer::new(&file).unwrap());
+    check_masks(&tokenizer);
+    check_work_limit(&tokenizer);
+    check_reference_chain(&tokenizer);
+    check_memory_limit(&tokenizer);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Pipelines of images, on the real ONNX Runtime.
 
+use lineside_testing::eventually;
 use lineside_wire::{ModelState, Task, task_kind};
 use serde_json::json;
 use tempfile::TempDir;
@@ -62,8 +63,8 @@ async fn a_canary_without_a_label_of_its_rules_is_rolled_back() {
     put(&home, "lamp/2/model.toml", settings.as_bytes());
     fixture.load("lamp").await.unwrap();
     let reason = || fixture.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
-    let is_named = || reason().is_some_and(|reason| reason.contains("does not fit the pipeline panel"));
-    crate::tests::test_node::eventually("the rollback", is_named).await;
+    let is_named = async || reason().is_some_and(|reason| reason.contains("does not fit the pipeline panel"));
+    eventually("the rollback", is_named).await;
     assert_eq!(fixture.state("panel", 1).state, ModelState::Ready);
 }
 
@@ -88,8 +89,9 @@ async fn canary_of_a_pipeline_or_of_its_step_is_rolled_back_for_its_nok_share() 
             fixture.send(Request::of("panel").image(&png(16, 8, [0, 255, 0]))).await.unwrap();
         }
         let reason = || fixture.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
-        let is_named = || reason().is_some_and(|reason| reason.contains("parts are NOK, against 0.0 % of"));
-        crate::tests::test_node::eventually(&format!("the rollback of {model}"), is_named).await;
+        let is_named =
+            async || reason().is_some_and(|reason| reason.contains("parts are NOK, against 0.0 % of"));
+        eventually(&format!("the rollback of {model}"), is_named).await;
     }
 }
 
