@@ -1,17 +1,15 @@
 //! Jobs are run while there is room, by something that takes a moment.
 
-use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicUsize, Ordering},
 };
 
 use futures_util::future::{BoxFuture, try_join_all};
 use lineside_jobs::{
     Answer, Clock, Job, JobStore, Limits, NewJob, Outcome, Request, Runner, SqliteStore, Status, Work, now,
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::NodeId;
 use tokio::sync::{Semaphore, watch};
 
@@ -102,12 +100,10 @@ impl Shop {
     }
 
     async fn until(&self, job: &Job, status: Status) {
-        let reached = async {
-            while self.store.get(job.id).await.unwrap().unwrap().status != status {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), reached).await.expect("it comes to that");
+        let has_status = async || self.store.get(job.id).await.unwrap().unwrap().status == status;
+        // The runner tidies once a minute, which would hide a missed wake-up.
+        let reached = tokio::time::timeout(PATIENCE / 2, eventually("the status", has_status)).await;
+        assert!(reached.is_ok(), "the job is not {status:?}");
     }
 }
 
@@ -117,9 +113,7 @@ async fn as_many_run_as_there_is_room_for_and_all_end() {
     let jobs = [shop.submit("a").await, shop.submit("b").await, shop.submit("c").await];
     shop.until(&jobs[1], Status::Running).await;
     // The store says so before its run has begun.
-    while shop.line.running.load(Ordering::SeqCst) < MACHINES {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("all machines run", async || shop.line.running.load(Ordering::SeqCst) >= MACHINES).await;
     assert_eq!(shop.store.get(jobs[2].id).await.unwrap().unwrap().status, Status::Waiting);
     shop.line.done.0.add_permits(3);
     for job in &jobs {
@@ -157,15 +151,12 @@ async fn a_job_that_is_cancelled_and_run_again_at_once_runs_again() {
     shop.store.cancel(job.id, now()).await.unwrap();
     shop.store.retry(job.id, now()).await.unwrap();
     // The second run alone is let go: the first was stopped before.
-    let second = async {
-        while shop.store.get(job.id).await.unwrap().unwrap().attempt != 2
-            || shop.line.started.lock().unwrap().len() != 2
-            || shop.line.running.load(Ordering::SeqCst) != 1
-        {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), second).await.expect("one run is left");
+    eventually("one run is left", async || {
+        shop.store.get(job.id).await.unwrap().unwrap().attempt == 2
+            && shop.line.started.lock().unwrap().len() == 2
+            && shop.line.running.load(Ordering::SeqCst) == 1
+    })
+    .await;
     shop.line.done.0.add_permits(1);
     shop.until(&job, Status::Succeeded).await;
 }
@@ -179,9 +170,7 @@ async fn behind_a_long_queue_a_job_of_another_model_starts_after_one_run() {
         try_join_all((0..500).map(|_| submit("press"))).await.unwrap();
     }
     let started = async |count: usize| {
-        while shop.line.started.lock().unwrap().len() < count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        eventually("the runs start", async || shop.line.started.lock().unwrap().len() >= count).await;
     };
     started(MACHINES).await;
     submit("weld").await.unwrap();

@@ -184,19 +184,24 @@ fn a_file_is_read_up_to_its_longest_and_one_that_is_missing_is_none() {
     assert_eq!(read(&path, 10).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
 }
 
-/// As an operator does with `sudo`. Who is not root cannot give anything away, and finds here what is its own.
+/// As an operator does with `sudo`.
 #[test]
+#[ignore = "needs root"]
 fn what_root_writes_belongs_to_whom_its_directory_belongs_to() {
-    let home = tempfile::tempdir().unwrap();
-    let data = home.path().join("data");
-    make_private_directory(&data).unwrap();
-    let service = if rustix::process::geteuid().is_root() {
-        std::os::unix::fs::chown(&data, Some(1234), Some(2345)).unwrap();
-        (1234, 2345)
-    } else {
-        let own = fs::metadata(&data).unwrap();
-        (own.uid(), own.gid())
-    };
+    let data = tempfile::tempdir().unwrap();
+    std::os::unix::fs::chown(&data, Some(1234), Some(2345)).unwrap();
+    assert_writes_belong_to(data.path(), (1234, 2345));
+}
+
+#[test]
+fn what_the_owner_of_a_directory_writes_stays_its_own() {
+    let data = tempfile::tempdir().unwrap();
+    let own = fs::metadata(&data).unwrap();
+    assert_writes_belong_to(data.path(), (own.uid(), own.gid()));
+}
+
+fn assert_writes_belong_to(data: &Path, service: (u32, u32)) {
+    fs::set_permissions(data, Permissions::from_mode(0o700)).unwrap();
     let at = |name: &str| data.join(name);
     write_whole(&at("replaced"), b"one", SECRET_MODE).unwrap();
     write_whole(&at("replaced"), b"two", SECRET_MODE).unwrap();
@@ -213,10 +218,8 @@ fn what_root_writes_belongs_to_whom_its_directory_belongs_to() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_of_somebody_else_is_never_given_away() {
-    if !rustix::process::geteuid().is_root() {
-        return; // Nobody else can.
-    }
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("data");
     let secret = home.path().join("secret");

@@ -153,6 +153,7 @@ fn describe(error: reqwest::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use lineside_testing::PATIENCE;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -177,7 +178,7 @@ mod tests {
 
     async fn post(client: &HttpClient, url: &str, proxy: Option<&str>) -> Result<u16, String> {
         let request = client.post(url.parse().unwrap(), ClientOptions { proxy, ca_file: None })?;
-        Ok(send(request.timeout(Duration::from_secs(30))).await?.status().as_u16())
+        Ok(send(request.timeout(PATIENCE)).await?.status().as_u16())
     }
 
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";

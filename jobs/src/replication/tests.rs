@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use lineside_testing::eventually;
 use lineside_wire::NodeId;
 
 use super::{Elsewhere, Record, ReplicaStore, ReplicationError, ReplicationStatus, Replicator, Reply};
@@ -581,14 +582,7 @@ async fn what_waits_for_the_servers_runs_once_there_are_to_be_none() {
     press.replicator.hold().await.unwrap();
     assert_eq!(press.run_one().await, None);
     press.replicator.let_go();
-    let ran = async {
-        loop {
-            if let Some(body) = press.run_one().await {
-                return body;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
+    let ran = eventually("the job runs", async || press.run_one().await);
     tokio::select! {
         () = press.replicator.run() => unreachable!("it never ends"),
         body = ran => assert_eq!(body, vec![1]),

@@ -3,27 +3,24 @@
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::Duration,
+    process::Stdio,
 };
 
 use async_nats::{ConnectErrorKind, ConnectOptions, jetstream};
-use lineside_install::InstallFailure;
+use lineside_testing::{PATIENCE, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::{TcpListener, TcpStream},
+    process::Command,
     sync::watch,
     task::JoinSet,
     time::timeout,
 };
 
-use super::{ServerConfig, ServerPorts, ServerProgramError, find_server_program, run_server, settings::USER};
+use super::{ServerConfig, ServerPorts, find_server_program, run_server, settings::USER};
 
 /// Set for the process that [`a_server_ends_with_its_member`] kills: the directory of its server.
 const MEMBER: &str = "LINESIDE_TEST_SERVER_DIRECTORY";
-
-/// Longer than anything here takes, on a busy machine, too.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Odd on purpose: it goes into the settings file and into addresses.
 const SECRET: &str = "a \"b\" }\n#é$x";
@@ -36,17 +33,10 @@ struct Member {
 }
 
 impl Member {
-    /// `None` where there is no program and none can be fetched. Under continuous integration that is a failure.
-    fn new() -> Option<Self> {
-        let program = match find_server_program(None) {
-            Ok(program) => program,
-            Err(error) if !is_ci() && needs_what_is_missing(&error) => {
-                println!("not run: {error}: {}", error.why());
-                return None;
-            }
-            Err(error) => panic!("{error}\n  why: {}\n  fix: {}", error.why(), error.remedy()),
-        };
-        Some(Self { program, home: tempfile::tempdir().unwrap(), tasks: JoinSet::new() })
+    fn new() -> Self {
+        let program = find_server_program(None)
+            .unwrap_or_else(|error| panic!("{error}\n  why: {}\n  fix: {}", error.why(), error.remedy()));
+        Self { program, home: tempfile::tempdir().unwrap(), tasks: JoinSet::new() }
     }
 
     fn directory(&self) -> PathBuf {
@@ -69,22 +59,6 @@ impl Member {
     }
 }
 
-fn is_ci() -> bool {
-    std::env::var_os("CI").is_some_and(|value| !value.is_empty())
-}
-
-/// What a developer's machine may lack. A wrong file, a full disk or a broken pip is a failure everywhere.
-fn needs_what_is_missing(error: &ServerProgramError) -> bool {
-    let ServerProgramError::Install(error) = error else { return false };
-    matches!(
-        error.failure,
-        InstallFailure::Offline { .. }
-            | InstallFailure::NoPlatform(_)
-            | InstallFailure::NoPython
-            | InstallFailure::NoPip { .. }
-    )
-}
-
 fn config(program: PathBuf, directory: PathBuf) -> ServerConfig {
     ServerConfig { program, directory, number: 1, routes: Vec::new(), secret: SECRET.to_owned() }
 }
@@ -96,23 +70,19 @@ async fn ports(state: &mut watch::Receiver<Result<ServerPorts, String>>) -> Serv
 
 async fn connect(ports: ServerPorts, secret: &str) -> Result<async_nats::Client, async_nats::ConnectError> {
     let options = ConnectOptions::with_user_and_password(USER.to_owned(), secret.to_owned());
-    options.connect(format!("127.0.0.1:{}", ports.clients)).await
+    options.connection_timeout(PATIENCE).connect(format!("127.0.0.1:{}", ports.clients)).await
 }
 
 /// Waits until no server uses the directory.
 async fn is_free(directory: &Path) {
     let lock = File::open(directory.join("server.lock")).unwrap();
-    let free = async {
-        while lock.try_lock().is_err() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, free).await.expect("the server ends in time");
+    eventually("the server ends", async || lock.try_lock().is_ok()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs the network"]
 async fn a_server_takes_who_knows_the_secret_and_nobody_else() {
-    let Some(mut member) = Member::new() else { return };
+    let mut member = Member::new();
     let mut state = member.run();
     let ports = ports(&mut state).await;
     let client = connect(ports, SECRET).await.unwrap();
@@ -141,8 +111,9 @@ async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerP
 }
 
 #[tokio::test]
+#[ignore = "needs the network"]
 async fn three_servers_that_reach_each_other_by_forwarded_ports_keep_three_copies() {
-    let Some(mut member) = Member::new() else { return };
+    let mut member = Member::new();
     let (states, mut watched): (Vec<_>, Vec<_>) =
         (0..3).map(|_| watch::channel(Err("it is starting".to_owned()))).unzip();
     for (number, state) in (1..).zip(states) {
@@ -155,21 +126,20 @@ async fn three_servers_that_reach_each_other_by_forwarded_ports_keep_three_copie
         member.tasks.spawn(run_server(config, state));
     }
     let client = connect(ports(&mut watched[1]).await, SECRET).await.unwrap();
-    let jetstream = jetstream::new(client);
+    let mut jetstream = jetstream::new(client);
     let stream = || jetstream::stream::Config { name: "jobs".into(), num_replicas: 3, ..Default::default() };
-    let stored = async {
-        // Refused until the three have found each other.
-        while jetstream.get_or_create_stream(stream()).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        jetstream.publish("jobs", "one".into()).await.unwrap().await
-    };
-    timeout(PATIENCE, stored).await.expect("they store in time").unwrap();
+    eventually("the three have found each other", async || {
+        jetstream.get_or_create_stream(stream()).await.map(drop).map_err(|error| error.to_string())
+    })
+    .await;
+    jetstream.set_timeout(PATIENCE);
+    jetstream.publish("jobs", "one".into()).await.unwrap().await.unwrap();
 }
 
 #[tokio::test]
+#[ignore = "needs the network"]
 async fn a_server_that_is_killed_is_started_again() {
-    let Some(mut member) = Member::new() else { return };
+    let mut member = Member::new();
     let mut state = member.run();
     ports(&mut state).await;
     let killed = member.pid();
@@ -181,8 +151,9 @@ async fn a_server_that_is_killed_is_started_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs the network"]
 async fn a_server_ends_when_nobody_watches_it_or_when_it_is_dropped() {
-    let Some(mut member) = Member::new() else { return };
+    let mut member = Member::new();
     let mut state = member.run();
     ports(&mut state).await;
     drop(state);
@@ -200,8 +171,9 @@ async fn a_server_ends_when_nobody_watches_it_or_when_it_is_dropped() {
 }
 
 #[tokio::test]
+#[ignore = "needs the network"]
 async fn a_server_that_cannot_start_says_why() {
-    let Some(mut member) = Member::new() else { return };
+    let mut member = Member::new();
     fs::create_dir(member.directory()).unwrap();
     fs::write(member.directory().join("jetstream"), "no directory").unwrap();
     let mut state = member.run();
@@ -210,36 +182,27 @@ async fn a_server_that_cannot_start_says_why() {
     assert!(why.contains("exit status: 1") && why.to_lowercase().contains("jetstream"), "{why}");
 }
 
-/// Not a test of its own: the member that the next one kills.
 #[tokio::test]
-async fn a_member_with_a_server() {
-    let Some(directory) = std::env::var_os(MEMBER) else { return };
-    let (state, _watched) = watch::channel(Err(String::new()));
-    let program = find_server_program(None).unwrap();
-    run_server(config(program, directory.into()), state).await;
-}
-
-#[tokio::test]
+#[ignore = "needs the network"]
 async fn a_server_ends_with_its_member() {
-    let Some(member) = Member::new() else { return };
+    if let Some(directory) = std::env::var_os(MEMBER) {
+        let (state, _watched) = watch::channel(Err(String::new()));
+        run_server(config(find_server_program(None).unwrap(), directory.into()), state).await;
+        unreachable!("the child runs until it is killed");
+    }
+    let member = Member::new();
     let mut process = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "server::tests::a_member_with_a_server"])
+        .args(["--ignored", "--exact", "server::tests::a_server_ends_with_its_member"])
         .env(MEMBER, member.directory())
         .stdout(Stdio::null())
+        .kill_on_drop(true)
         .spawn()
         .unwrap();
     let has_ports = || {
         let files = fs::read_dir(member.directory()).into_iter().flatten();
         files.filter_map(Result::ok).any(|file| file.path().extension().is_some_and(|is| is == "ports"))
     };
-    let serves = async {
-        while !has_ports() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let serves = timeout(PATIENCE, serves).await;
-    process.kill().unwrap();
-    process.wait().unwrap();
-    serves.expect("it serves in time");
+    eventually("the server has ports", async || has_ports()).await;
+    process.kill().await.unwrap();
     is_free(&member.directory()).await;
 }

@@ -4,9 +4,9 @@ mod clock;
 mod shelf;
 mod turns;
 
-use std::time::Duration;
-
+use futures_util::FutureExt as _;
 use lineside_jobs::{Ended, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
+use lineside_testing::eventually;
 use shelf::{Shelf, answer, document, job};
 
 const SECOND: UnixMs = 1000;
@@ -285,15 +285,10 @@ async fn who_goes_away_while_its_request_is_stored_leaves_no_file_behind() {
     let shelf = Shelf::new();
     let picture = || NewJob { request: shelf::request(vec![1; 3 << 20]), ..job("press") };
     // Its file is being written when nobody waits for it any more.
-    drop(tokio::time::timeout(Duration::ZERO, shelf.store.submit(picture(), 0)).await);
+    drop(shelf.store.submit(picture(), 0).now_or_never());
     // The next one is written behind it.
     shelf.submit(picture()).await;
-    let only_one = async {
-        while shelf.files() != 1 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), only_one).await.expect("the first file is deleted");
+    eventually("the first file is deleted", async || shelf.files() == 1).await;
 }
 
 #[tokio::test]

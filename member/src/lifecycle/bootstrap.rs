@@ -394,14 +394,13 @@ mod tests {
         assert!(bootstrap(&config, NODE, &options).await.is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_machine_that_reaches_nobody_is_no_member_and_keeps_its_token() {
         let home = tempfile::tempdir().expect("a directory");
         let authority = Authority::create(&home.path().join("ca"), "line", wall_clock());
         let config = config(&home.path().join("data"));
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
         let silent = socket.local_addr().expect("bound").to_string();
-        drop(socket);
         let token = token(&authority.expect("a fresh directory")).at(vec![silent]);
         let options = RunOptions { join: Some(token), ..RunOptions::default() };
         let refused = bootstrap(&config, NODE, &options).await.err().expect("nobody is there");

@@ -106,8 +106,9 @@ impl RunningMember {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::PathBuf, time::Duration};
+    use std::{fs, path::PathBuf};
 
+    use lineside_testing::PATIENCE;
     use tokio::{task::JoinSet, time::timeout};
 
     use super::*;
@@ -142,7 +143,7 @@ mod tests {
         async fn reads(&mut self, text: &str) -> Arc<Config> {
             fs::write(&self.file, text).expect("writable");
             self.orders.send_modify(|count| *count += 1);
-            timeout(Duration::from_secs(10), self.settings.changed()).await.expect("soon").expect("it runs");
+            timeout(PATIENCE, self.settings.changed()).await.expect("soon").expect("it runs");
             Arc::clone(&self.settings.borrow_and_update())
         }
     }

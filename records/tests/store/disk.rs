@@ -8,8 +8,9 @@ use std::{
 };
 
 use lineside_records::{NoImage, Settings};
+use lineside_testing::eventually;
 
-use crate::harness::{all, bad_part, eventually, files, jpeg, number, open, sql};
+use crate::harness::{all, bad_part, files, jpeg, number, open, sql};
 
 /// Tells a child its directory.
 const CHILD: &str = "RECORDS_TEST_DIRECTORY";
@@ -22,7 +23,7 @@ async fn stalled_writer_blocks_no_caller_and_keeps_every_row() {
     store.flush().await;
     let other_program = sql(directory.path(), "BEGIN IMMEDIATE");
     store.submit(bad_part(1, 100));
-    eventually(|| files(&directory.path().join("images")).len() == 1).await;
+    eventually("the image is written", async || files(&directory.path().join("images")).len() == 1).await;
 
     for (part, bytes) in [(2, 1 << 20), (3, 64 << 20), (4, 0)] {
         store.submit(bad_part(part, bytes));
@@ -41,6 +42,7 @@ async fn stalled_writer_blocks_no_caller_and_keeps_every_row() {
 }
 
 #[tokio::test]
+#[ignore = "needs user namespaces"]
 async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     let Some(disk) = env::var_os(CHILD) else {
         return run_on_small_disk("disk::full_disk_costs_images_first_and_no_row_that_can_wait");
@@ -70,7 +72,7 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
     assert_eq!(all(&store).await.len() as u64, health.records);
 
     fs::remove_file(ballast).unwrap();
-    eventually(|| store.health().records == 5000).await;
+    eventually("the queue is written", async || store.health().records == 5000).await;
     assert_eq!(store.health().records_dropped, 0);
     assert!(all(&store).await.iter().map(number).eq((0..5000).rev()));
 }
@@ -78,19 +80,16 @@ async fn full_disk_costs_images_first_and_no_row_that_can_wait() {
 /// Runs a test with a file system of 72 MiB, in a mount namespace of its own.
 fn run_on_small_disk(test: &str) {
     let disk = tempfile::tempdir().unwrap();
-    let on_small_disk = || {
-        let mut command = Command::new("unshare");
-        let script = format!(r#"mount -t tmpfs -o size=72m tmpfs "${CHILD}" && exec "$@""#);
-        command.args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"]).env(CHILD, disk.path());
-        command
-    };
-    if !on_small_disk().arg("true").status().is_ok_and(|status| status.success()) {
-        assert!(env::var_os("CI").is_none(), "this test needs `unshare` and user namespaces");
-        return;
-    }
-    let output = on_small_disk().arg(env::current_exe().unwrap()).args(["--exact", test]).output().unwrap();
+    let script = format!(r#"mount -t tmpfs -o size=72m tmpfs "${CHILD}" && exec "$@""#);
+    let output = Command::new("unshare")
+        .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
+        .arg(env::current_exe().unwrap())
+        .args(["--ignored", "--exact", test])
+        .env(CHILD, disk.path())
+        .output()
+        .expect("`unshare` is installed");
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("1 passed"), "{text}");
+    assert!(text.contains("1 passed"), "{text}{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[tokio::test]
@@ -98,8 +97,8 @@ async fn killed_process_leaves_whole_images_and_no_orphans() {
     let settings = Settings { bytes_max: 16 << 20, ..Settings::default() };
     if let Some(directory) = env::var_os(CHILD) {
         let store = open(Path::new(&directory), &settings);
-        // It ends by itself, in case its parent does not get to kill it.
-        for part in 0..20_000 {
+        // However late they are killed, three children stay below the orphan 999.
+        for part in 0..300 {
             store.submit(bad_part(part, 200_000));
             if part % 10 == 9 {
                 store.flush().await;
@@ -113,7 +112,10 @@ async fn killed_process_leaves_whole_images_and_no_orphans() {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--exact", "disk::killed_process_leaves_whole_images_and_no_orphans"]);
         let mut child = command.env(CHILD, directory.path()).stdout(Stdio::null()).spawn().unwrap();
-        eventually(|| (sequence..1000).any(|later| images.join(format!("0/{later}.jpg")).exists())).await;
+        eventually("the child writes images", async || {
+            (sequence..1000).any(|later| images.join(format!("0/{later}.jpg")).exists())
+        })
+        .await;
         child.kill().unwrap();
         child.wait().unwrap();
         // Wherever the kill landed, there is an orphan on each side.

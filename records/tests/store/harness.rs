@@ -3,13 +3,13 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 use bytes::Bytes;
 use lineside_records::{Correction, Filter, Member, NewRecord, Record, Search, Settings, Store, Verdict};
+use lineside_testing::PATIENCE;
 use lineside_wire::wall_clock;
-use tokio::time::{sleep, timeout};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -27,8 +27,12 @@ pub(crate) fn now_ms() -> u64 {
 
 /// A file that begins as a JPEG does, and differs for each `number`.
 pub(crate) fn jpeg(number: u64, length: usize) -> Bytes {
-    let mut file = [b"\xff\xd8\xff".as_slice(), &number.to_be_bytes()].concat();
-    file.resize(length, number as u8);
+    let head = [b"\xff\xd8\xff".as_slice(), &number.to_be_bytes()].concat();
+    // Unlike `resize`, this is fast in a debug build.
+    let mut file = vec![number as u8; length];
+    for (byte, value) in file.iter_mut().zip(head) {
+        *byte = value;
+    }
     file.into()
 }
 
@@ -72,16 +76,7 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
 
 pub(crate) fn sql(directory: &Path, statements: &str) -> rusqlite::Connection {
     let db = rusqlite::Connection::open(directory.join("records.db")).unwrap();
-    db.busy_timeout(Duration::from_secs(60)).unwrap();
+    db.busy_timeout(PATIENCE).unwrap();
     db.execute_batch(statements).unwrap();
     db
-}
-
-pub(crate) async fn eventually(is_reached: impl Fn() -> bool) {
-    let wait = async {
-        while !is_reached() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), wait).await.unwrap();
 }

@@ -5,9 +5,10 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use lineside_records::{
     Durations, Failure, Filter, NewRecord, NoImage, Prediction, Search, Settings, Store, StoreError, Verdict,
 };
+use lineside_testing::eventually;
 use serde_json::json;
 
-use crate::harness::{all, bad_part, correction, eventually, files, jpeg, member, open, sql};
+use crate::harness::{all, bad_part, correction, files, jpeg, member, open, sql};
 
 #[tokio::test]
 async fn record_and_image_survive_a_shutdown_unchanged() {
@@ -58,7 +59,7 @@ async fn records_appear_without_a_flush_and_say_why_they_have_no_image() {
     store.submit(bad_part(1, 3 << 20));
     store.submit(NewRecord { verdict: Verdict::Ok, ..bad_part(2, 100) });
     store.submit(bad_part(3, 0));
-    eventually(|| store.health().records == 3).await;
+    eventually("the records are written", async || store.health().records == 3).await;
 
     let records = all(&store).await;
     let reasons: Vec<_> = records.iter().filter_map(|record| record.no_image).collect();

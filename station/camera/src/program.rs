@@ -237,28 +237,19 @@ impl Drop for ProcessGroup {
 mod tests {
     use std::fs;
 
-    use tokio::time::sleep;
+    use lineside_testing::{PATIENCE, eventually};
 
     use super::*;
     use crate::camera::Camera;
 
     fn start(command: &[&str]) -> Camera {
         let command = command.iter().copied().map(str::to_owned).collect();
-        Camera::start("press", CameraConfig { command, ..CameraConfig::default() })
-    }
-
-    async fn eventually<T>(probe: impl Fn() -> Option<T>) -> T {
-        for _ in 0..6000 {
-            if let Some(value) = probe() {
-                return value;
-            }
-            sleep(Duration::from_millis(5)).await;
-        }
-        panic!("timed out");
+        Camera::start("press", CameraConfig { command, timeout: PATIENCE, ..CameraConfig::default() })
     }
 
     async fn wait_for_error(camera: &Camera, end: &str) {
-        eventually(|| camera.health().error.filter(|error| error.to_string().ends_with(end))).await;
+        eventually(end, async || camera.health().error.filter(|error| error.to_string().ends_with(end)))
+            .await;
     }
 
     #[tokio::test]
@@ -267,7 +258,7 @@ mod tests {
             echo '[in#0 @ 0x55] [tcp @ 0x56] rtsp://a:hunter2@cam refused' >&2; exit 3";
         let camera = start(&["sh", "-c", script]);
         wait_for_error(&camera, "sh ended (exit status: 3): rtsp://***@cam refused").await;
-        eventually(|| (camera.health().restarts > 0).then_some(())).await;
+        eventually("a restart", async || camera.health().restarts > 0).await;
     }
 
     #[tokio::test]
@@ -280,10 +271,12 @@ mod tests {
     async fn dropping_the_camera_kills_what_its_script_started() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let camera = start(&["sh", "-c", "sleep 600 & echo $! >$0; wait", file.path().to_str().unwrap()]);
-        let id: u32 = eventually(|| fs::read_to_string(&file).ok()?.trim().parse().ok()).await;
+        let id =
+            eventually("the process id", async || fs::read_to_string(&file).ok()?.trim().parse::<u32>().ok())
+                .await;
         let is_running = || fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| !line.is_empty());
-        eventually(|| is_running().then_some(())).await;
+        eventually("the process runs", async || is_running()).await;
         drop(camera);
-        eventually(|| (!is_running()).then_some(())).await;
+        eventually("the process ends", async || !is_running()).await;
     }
 }

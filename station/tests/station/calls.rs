@@ -6,11 +6,11 @@ use serde_json::json;
 
 use lineside_station::{ErrorCode, InspectError, Outcome, TriggerConfig, TriggerError};
 
-use crate::harness::{FAIL, PASS, PATIENCE, TestStation};
+use crate::harness::{FAIL, LIMIT, PASS, TestStation, advance};
 
 #[tokio::test]
 async fn call_gets_its_result_and_a_second_call_is_rejected() {
-    let mut test = TestStation::start(TriggerConfig::Call {}, PATIENCE).await;
+    let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
     assert_eq!(handle.trigger(Some("a\nb".to_owned()), None).await.unwrap_err(), TriggerError::InvalidPart);
     let (result, image) = tokio::join!(handle.trigger(Some("A-1".to_owned()), None), async {
@@ -33,7 +33,7 @@ async fn call_gets_its_result_and_a_second_call_is_rejected() {
 
 #[tokio::test]
 async fn failures_of_the_model_and_the_camera_are_errors() {
-    let mut test = TestStation::start(TriggerConfig::Call {}, PATIENCE).await;
+    let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
     for (json, code) in [
         ("{}", ErrorCode::NoVerdict),
@@ -56,16 +56,20 @@ async fn failures_of_the_model_and_the_camera_are_errors() {
 
 #[tokio::test]
 async fn deadline_cancels_the_inference() {
-    // The image has to be there before the deadline, on a busy machine too.
-    let mut test = TestStation::start(TriggerConfig::Call {}, Duration::from_secs(3)).await;
-    let result = test.handle.trigger(None, None).await.unwrap();
-    assert_eq!(result.result, Outcome::Error(ErrorCode::Deadline));
-    assert!(test.inference().await.response.is_closed());
+    let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
+    let handle = test.handle.clone();
+    let (result, inference) = tokio::join!(handle.trigger(None, None), async {
+        let inference = test.inference().await;
+        advance(LIMIT).await;
+        inference
+    });
+    assert_eq!(result.unwrap().result, Outcome::Error(ErrorCode::Deadline));
+    assert!(inference.response.is_closed());
 }
 
 #[tokio::test]
 async fn stop_ends_the_running_inspection_with_an_error() {
-    let mut test = TestStation::start(TriggerConfig::Call {}, PATIENCE).await;
+    let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
     let handle = test.handle.clone();
     let (result, ()) = tokio::join!(handle.trigger(None, None), async move {
         let _running = test.inference().await;
@@ -79,7 +83,7 @@ async fn stop_ends_the_running_inspection_with_an_error() {
 #[tokio::test]
 async fn timer_triggers_and_counts_the_ticks_that_it_misses() {
     let timer = TriggerConfig::Timer { interval: Duration::from_millis(20) };
-    let mut test = TestStation::start(timer, PATIENCE).await;
+    let mut test = TestStation::start(timer, LIMIT).await;
     let inference = test.inference().await;
     let missed = test.handle.status().counts.missed;
     test.until(|status| status.counts.missed > missed).await;

@@ -7,17 +7,18 @@ use tokio::{
     net::TcpListener,
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{self, timeout},
 };
 
 use lineside_station::{
     BoxFuture, CameraConfig, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
     Station, StationConfig, StationHandle, Status, TriggerConfig,
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::summary::Prediction;
 
-/// Longest wait for any state, and the deadline of tests that are not about deadlines.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The longest deadline and PLC timeout that a station accepts.
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) const PASS: &str = r#"{"verdict": "OK", "labels": [{"score": 0.875}]}"#;
 pub(crate) const FAIL: &str = r#"{"verdict": "NOK"}"#;
@@ -46,7 +47,7 @@ impl TestStation {
             name: "press".to_owned(),
             member: "edge".to_owned(),
             model: "seals".to_owned(),
-            camera: CameraConfig { url, ..CameraConfig::default() },
+            camera: CameraConfig { url, timeout: PATIENCE, ..CameraConfig::default() },
             trigger,
             deadline,
             ..StationConfig::default()
@@ -60,8 +61,11 @@ impl TestStation {
     }
 
     pub(crate) async fn until(&self, holds: impl Fn(&Status) -> bool) -> Status {
-        eventually(async || holds(&self.handle.status())).await;
-        self.handle.status()
+        eventually("the station's status", async || {
+            let status = self.handle.status();
+            if holds(&status) { Ok(status) } else { Err(format!("{status:?}")) }
+        })
+        .await
     }
 
     pub(crate) async fn inference(&mut self) -> Inference {
@@ -89,13 +93,21 @@ impl Inference {
     }
 }
 
-pub(crate) async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.expect("the state is reached");
+/// Moves the station's clock. The camera's thread keeps the real one, so no image is recent enough afterwards.
+pub(crate) async fn advance(duration: Duration) {
+    time::pause();
+    time::advance(duration).await;
+    time::resume();
+}
+
+/// Runs `step` while the clock stands still, for a timeout that has no setting.
+pub(crate) async fn with_stopped_clock(step: impl Future) {
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    #[expect(clippy::disallowed_methods, reason = "a blocking task keeps the paused clock from advancing")]
+    let _hold = tokio::task::spawn_blocking(move || ended.recv_timeout(PATIENCE));
+    time::pause();
+    step.await;
+    time::resume();
 }
 
 struct Forward<T>(mpsc::Sender<T>);

@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use lineside_station::{ErrorCode, Outcome, PlcClientConfig, Protocol, RegisterTable, TriggerConfig};
+use lineside_testing::PATIENCE;
 
-use crate::harness::{PASS, PATIENCE, TestStation, eventually};
+use crate::harness::{LIMIT, PASS, TestStation, advance, with_stopped_clock};
 
 const UNIT: u8 = 17;
 const BASE: u8 = 100;
@@ -69,12 +70,14 @@ impl Plc {
     /// Responds until the station writes `expected`.
     async fn until(&mut self, expected: [u16; 5]) {
         let before = self.writes.len();
-        eventually(async || {
-            let response = self.receive().await;
-            self.stream.write_all(&response).await.unwrap();
-            self.writes[before..].last() == Some(&expected)
-        })
-        .await;
+        let serve = async {
+            while self.writes[before..].last() != Some(&expected) {
+                let response = self.receive().await;
+                self.stream.write_all(&response).await.unwrap();
+            }
+        };
+        let served = timeout(PATIENCE, serve).await;
+        assert!(served.is_ok(), "expected {expected:?}, last: {:?}", self.writes.last());
     }
 
     async fn trigger(&mut self, part: u16) {
@@ -95,7 +98,7 @@ impl Plc {
 
 #[tokio::test]
 async fn station_runs_the_handshake_and_leaves_no_ok_behind() {
-    let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
+    let (mut test, mut plc) = start(LIMIT, LIMIT).await;
     plc.trigger(7).await;
     test.inference().await.respond(PASS);
     plc.until([0, 0, 1, 7, 0]).await;
@@ -108,12 +111,12 @@ async fn station_runs_the_handshake_and_leaves_no_ok_behind() {
     plc.until([0, 0, 1, 8, 0]).await;
     assert_eq!(test.observed().await.part.as_deref(), Some("8"));
     assert_eq!(test.handle.status().problems, [""; 0]);
-    tokio::join!(test.station.stop(), plc.until([0, 0, 3, 8, 14]));
+    tokio::join!(with_stopped_clock(plc.until([0, 0, 3, 8, 14])), test.station.stop());
 }
 
 #[tokio::test]
 async fn verdict_is_not_delivered_after_a_reconnection() {
-    let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
+    let (mut test, mut plc) = start(LIMIT, LIMIT).await;
     plc.trigger(7).await;
     plc.receive().await;
     pass(&mut test).await;
@@ -125,13 +128,13 @@ async fn verdict_is_not_delivered_after_a_reconnection() {
 
 #[tokio::test]
 async fn verdict_is_not_sent_after_its_deadline() {
-    // The verdict has to be there before it, on a busy machine too.
-    let deadline = Duration::from_secs(3);
-    let (mut test, mut plc) = start(deadline, PATIENCE).await;
+    // The request that the PLC holds back must not time out with it.
+    let deadline = LIMIT / 2;
+    let (mut test, mut plc) = start(deadline, LIMIT).await;
     plc.trigger(7).await;
     let response = plc.receive().await;
     pass(&mut test).await;
-    sleep(deadline).await;
+    advance(deadline).await;
     plc.stream.write_all(&response).await.unwrap();
     plc.until([0, 0, 3, 7, 8]).await;
     assert!(!plc.ever_saw_ok());
@@ -141,7 +144,7 @@ async fn verdict_is_not_sent_after_its_deadline() {
 
 #[tokio::test]
 async fn verdict_that_the_plc_did_not_wait_for_is_observed_as_an_error() {
-    let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
+    let (mut test, mut plc) = start(LIMIT, LIMIT).await;
     plc.trigger(7).await;
     plc.own = [0, 1, 7];
     // Up to a read, which is held back.
@@ -161,7 +164,7 @@ async fn verdict_that_the_plc_did_not_wait_for_is_observed_as_an_error() {
 
 #[tokio::test]
 async fn trigger_that_is_high_after_a_reconnection_is_no_edge() {
-    let (test, mut plc) = start(PATIENCE, PATIENCE).await;
+    let (test, mut plc) = start(LIMIT, LIMIT).await;
     plc.until([1, 0, 0, 0, 0]).await;
     plc.reconnect().await;
     plc.own = [1, 0, 7];
@@ -171,14 +174,14 @@ async fn trigger_that_is_high_after_a_reconnection_is_no_edge() {
 
 #[tokio::test]
 async fn timeout_closes_the_connection() {
-    let (test, mut plc) = start(PATIENCE, Duration::from_millis(50)).await;
+    let (test, mut plc) = start(LIMIT, Duration::from_millis(50)).await;
     timeout(PATIENCE, plc.stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
     test.until(|status| status.problems.iter().any(|problem| problem.contains("within 50ms"))).await;
 }
 
 #[tokio::test]
 async fn wrong_responses_are_problems() {
-    let (test, mut plc) = start(PATIENCE, PATIENCE).await;
+    let (test, mut plc) = start(LIMIT, LIMIT).await;
     for (body, expected) in [
         (&[0x83, 2][..], "check `trigger.base`"),
         (&[3, 2, 0, 1], "does not match"),

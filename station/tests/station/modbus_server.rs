@@ -5,20 +5,21 @@ use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_modbus::{ExceptionCode, client::Context, prelude::*};
 
 use lineside_station::{ModbusServerConfig, TriggerConfig, TriggerError};
+use lineside_testing::{PATIENCE, eventually};
 
-use crate::harness::{FAIL, PASS, PATIENCE, TestStation, eventually};
+use crate::harness::{FAIL, LIMIT, PASS, TestStation, advance};
 
 const BASE: u16 = 100;
 
 async fn start(listen: &str, allow: &str, timeout: Duration) -> TestStation {
     let (listen, allow) = (listen.parse().unwrap(), vec![allow.parse().unwrap()]);
     let server = ModbusServerConfig { listen, allow, base: BASE, part_id: None, timeout };
-    TestStation::start(TriggerConfig::ModbusServer(server), PATIENCE).await
+    TestStation::start(TriggerConfig::ModbusServer(server), LIMIT).await
 }
 
 async fn open(test: &TestStation) -> TcpStream {
@@ -50,7 +51,7 @@ impl Plc {
 
 #[tokio::test]
 async fn plc_runs_the_handshake() {
-    let mut test = start("127.0.0.1:0", "127.0.0.1", PATIENCE).await;
+    let mut test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
     let mut plc = Plc::connect(&test).await;
     // Neither the register's initial 0 nor a write beside it makes the first 1 an edge.
     plc.0.write_single_register(BASE + 2, 6).await.unwrap().unwrap();
@@ -71,18 +72,20 @@ async fn plc_runs_the_handshake() {
     plc.write([0, 0, 8]).await;
     assert_eq!(plc.read().await, [1, 0, 0, 0, 0, 0]);
 
-    eventually(async || plc.0.read_holding_registers(BASE + 16, 1).await.unwrap().unwrap()[0] > 0).await;
+    eventually("a heartbeat", async || {
+        plc.0.read_holding_registers(BASE + 16, 1).await.unwrap().unwrap()[0] > 0
+    })
+    .await;
     assert_eq!(test.handle.trigger(None, None).await.unwrap_err(), TriggerError::PlcOnly);
     assert_eq!(test.handle.status().problems, [""; 0]);
 }
 
 #[tokio::test]
 async fn trigger_that_rose_while_the_plc_was_away_is_no_edge() {
-    let timeout = Duration::from_millis(300);
-    let test = start("127.0.0.1:0", "127.0.0.1", timeout).await;
+    let test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
     let mut before = Plc::connect(&test).await;
     before.write([0, 0, 0]).await;
-    sleep(timeout).await;
+    advance(LIMIT).await;
     let mut after = Plc::connect(&test).await;
     after.write([1, 0, 7]).await;
     assert_eq!(test.handle.status().counts.triggers, 0);
@@ -90,7 +93,7 @@ async fn trigger_that_rose_while_the_plc_was_away_is_no_edge() {
 
 #[tokio::test]
 async fn plc_may_open_a_connection_for_each_request() {
-    let test = start("127.0.0.1:0", "127.0.0.1", PATIENCE).await;
+    let test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
     Plc::connect(&test).await.write([0, 0, 0]).await;
     Plc::connect(&test).await.write([1, 0, 7]).await;
     assert_eq!(test.handle.status().counts.triggers, 1);
@@ -98,7 +101,7 @@ async fn plc_may_open_a_connection_for_each_request() {
 
 #[tokio::test]
 async fn requests_outside_the_map_change_nothing() {
-    let test = start("127.0.0.1:0", "127.0.0.1", PATIENCE).await;
+    let test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
     let Plc(mut plc) = Plc::connect(&test).await;
     let illegal = ExceptionCode::IllegalDataAddress;
     assert_eq!(plc.write_single_register(BASE + 12, 1).await.unwrap(), Err(illegal));
@@ -111,7 +114,7 @@ async fn requests_outside_the_map_change_nothing() {
 
 #[tokio::test]
 async fn host_that_is_not_listed_is_rejected_and_named() {
-    let test = start("127.0.0.1:0", "127.0.0.2", PATIENCE).await;
+    let test = start("127.0.0.1:0", "127.0.0.2", LIMIT).await;
     assert!(is_closed(&mut open(&test).await).await);
     let status = test.until(|status| status.plc.as_ref().unwrap().rejected == 1).await;
     assert!(status.problems[0].contains("127.0.0.1 tried"), "{:?}", status.problems);
@@ -119,7 +122,7 @@ async fn host_that_is_not_listed_is_rejected_and_named() {
 
 #[tokio::test]
 async fn ninth_connection_closes_the_one_that_was_silent_longest() {
-    let test = start("127.0.0.1:0", "127.0.0.1", PATIENCE).await;
+    let test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
     let mut plc = Plc::connect(&test).await;
     let mut silent = open(&test).await;
     let mut others = Vec::new();
@@ -147,7 +150,7 @@ async fn port_in_use_is_a_problem_until_it_is_free() {
     // No other test uses this address, so none takes the port while it is free.
     let taken = TcpListener::bind("127.0.0.77:0").await.unwrap();
     let address = taken.local_addr().unwrap();
-    let test = start(&address.to_string(), "127.0.0.1", PATIENCE).await;
+    let test = start(&address.to_string(), "127.0.0.1", LIMIT).await;
     test.until(|status| status.problems.iter().any(|problem| problem.contains("cannot listen"))).await;
     drop(taken);
     test.until(|status| status.plc.as_ref().unwrap().error.is_none()).await;

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use lineside_testing::{PATIENCE, eventually};
 use tokio::time::{Duration, timeout};
 
 use super::*;
-
-/// Longer than anything takes.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Answers each packet with itself, and after it the port that it came from.
 struct Echo {
@@ -63,12 +61,11 @@ async fn relayed() -> (Relay, Echo) {
 
 /// Waits until the relay has counted so many packets of a kind.
 async fn counted(relay: &Relay, wanted: impl Fn(Counts) -> bool) {
-    let counted = async {
-        while !wanted(relay.counts()) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, counted).await.unwrap_or_else(|_| panic!("{:?}", relay.counts()));
+    eventually("the packets are counted", async || {
+        let counts = relay.counts();
+        if wanted(counts) { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Addresses, and what the stand-in of `tests/brokers` lacks, against the fake broker of krafka.
 
 use krafka::testing::FakeBroker;
+use lineside_testing::PATIENCE;
 use lineside_wire::NodeId;
 
 use super::*;
@@ -57,6 +58,6 @@ async fn a_request_in_an_aborted_transaction_is_not_read() {
         BrokerConfig { name: "mes".to_owned(), url, model: "add".to_owned(), ..BrokerConfig::default() };
     let member = Member { id: NodeId::from_bytes([1; 16]), name: "press".to_owned() };
     let mut connection = connect(&config, &member).await.unwrap();
-    let first = timeout(Duration::from_secs(60), connection.messages.recv()).await.unwrap().unwrap();
+    let first = timeout(PATIENCE, connection.messages.recv()).await.unwrap().unwrap();
     assert!(matches!(&first.content, Content::Whole(body) if body == "committed"), "{:?}", first.content);
 }

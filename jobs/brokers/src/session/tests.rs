@@ -1,16 +1,14 @@
 //! Stories of a broker that loses connections, told with a real store.
 
-use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use lineside_jobs::{Ended, Limits, Page, SqliteStore};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::NodeId;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{give::tell, *};
 use crate::Kind;
@@ -129,23 +127,20 @@ impl Plant {
         reader.spawn(std::future::pending());
         let connection = Connection { link: Arc::clone(&self.broker), messages: waiting, reader };
         let state = self.state();
-        let reached = async {
-            while !until(&self.broker) {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
+        let reached = eventually("the broker's state", async || until(&self.broker));
         let told = async {
             tokio::select! {
                 lost = run(connection, &state) => Some(lost),
                 () = reached => None,
             }
         };
-        timeout(Duration::from_secs(30), told).await.expect("in time")
+        // A session retries after a minute, which would hide a response that holds up others.
+        timeout(PATIENCE / 2, told).await.expect("in time")
     }
 
     /// Does the work of a node.
     async fn work(&self) {
-        while let Some(claim) = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap() {
+        while let Some(claim) = self.store.claim("add".to_owned(), now(), after(PATIENCE)).await.unwrap() {
             let body = serde_json::json!({"model_version": self.models.version("add")}).to_string().into();
             let headers = vec![(crate::MODEL_IDENTITY.to_owned(), self.models.identity("add").unwrap())];
             let answer = lineside_jobs::Answer { status: 200, headers, body };
@@ -155,7 +150,7 @@ impl Plant {
 
     /// Ends the next job as a failure.
     async fn fail(&self) {
-        let claim = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap().expect("a job");
+        let claim = self.store.claim("add".to_owned(), now(), after(PATIENCE)).await.unwrap().expect("a job");
         let failed = Ended::Failed { reason: "the model is broken".to_owned(), answer: None };
         self.store.end(claim.ticket, failed, now()).await.unwrap();
     }

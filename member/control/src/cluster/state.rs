@@ -451,7 +451,7 @@ mod tests {
         balancer.report(lease, Outcome::Answered { load: None, took: Duration::from_millis(1) }, now());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_answers_is_used_although_gossip_has_it_for_dead_until_it_no_longer_answers() {
         let balancer = balancer();
         let context = context(Arc::default(), None);
@@ -465,15 +465,13 @@ mod tests {
         while cluster_state.members().members[0].state == "alive" {
             changed.changed().await.expect("the roster is there");
         }
-        // On a machine that stood still for two seconds just now it is down at once.
-        if cluster_state.members().members[0].state == "suspect" {
-            assert_eq!(cluster_state.roster().nodes()[0].standing, Standing::Suspect);
-            assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
-        }
+        assert_eq!(cluster_state.members().members[0].state, "suspect");
+        assert_eq!(cluster_state.roster().nodes()[0].standing, Standing::Suspect);
+        assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
         while cluster_state.members().members[0].state != "down" {
             changed.changed().await.expect("the roster is there");
         }
-        assert!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers <= 1);
+        assert_eq!(cluster_state.disagreements.lock().unwrap().counts().down_and_answers, 1);
     }
 
     #[test]

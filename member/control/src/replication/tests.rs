@@ -1,17 +1,18 @@
 //! Programs on one member reach the server on another one, over real connections on loopback.
 
-use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{net::Ipv4Addr, path::Path, sync::Arc};
 
 use lineside_certs::{Authority, Identity, Subject};
 use lineside_jobs::ServerPorts;
 use lineside_mesh::{Destination, Incoming, Mesh, MeshConfig, Served, Service, testing::TestPresence};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{EngineConnectParams, EnginePort, Fault, FaultCode, Role, method, wall_clock};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 use super::{
@@ -20,8 +21,6 @@ use super::{
     plan::{Place, Plan},
     supervisor::stores,
 };
-
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A member that answers nothing else; of an earlier release where it has no server to speak of.
 struct OneMethod(Option<Arc<LocalServer>>);
@@ -46,6 +45,7 @@ struct Member {
 
 impl Member {
     fn start(authority: &Authority, home: &Path, name: &str, is_new: bool) -> Self {
+        lineside_mesh::testing::set_patient(true);
         let issued = authority.issue(&Subject::new(Role::Node, name), wall_clock()).unwrap();
         Identity::store(&home.join(name), &issued).unwrap();
         let identity = Arc::new(Identity::load(&home.join(name)).unwrap());
@@ -175,7 +175,5 @@ async fn a_member_of_an_earlier_release_is_a_problem_until_it_is_upgraded() {
     new.serve(1, server(&mut tasks).await);
     plans.send_replace(Arc::new(plan(Place::There(new.at))));
     assert_eq!(say(forwarder.port, "a job").await.unwrap(), "INFO a job");
-    while weld.problem().is_some() {
-        sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the problem ends", async || weld.problem().is_none()).await;
 }
