@@ -1,15 +1,14 @@
 //! A client that writes HTTP by hand, so that it can also write it wrong.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
+use lineside_testing::PATIENCE;
 use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
-
-use crate::gate::PATIENCE;
 
 pub(crate) struct Caller<S = TcpStream> {
     stream: S,
@@ -202,12 +201,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         read > 0
     }
 
-    /// Waits until the gateway has closed this connection, and gives how long that took.
-    pub(crate) async fn closed(&mut self) -> Duration {
-        let since = tokio::time::Instant::now();
+    /// Waits until the gateway has closed this connection.
+    pub(crate) async fn closed(&mut self) {
         let closed = async { while self.read().await {} };
         timeout(PATIENCE, closed).await.expect("the connection is closed");
         assert!(self.unread.is_empty(), "{:?}", String::from_utf8_lossy(&self.unread));
-        since.elapsed()
     }
 }

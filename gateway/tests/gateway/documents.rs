@@ -125,7 +125,7 @@ async fn each_text_is_charged_as_a_call_and_a_table_once() {
         ("notes", r#"{"texts":["a","b"]}"#, 200),
         ("wear", "[[1],[2],[3],[4]]", 200),
     ] {
-        let gate = tasks::gate_with(GatewayConfig { rate_per_second: 1, burst: 3, ..config() });
+        let gate = tasks::limited_gate();
         let reply = gate.caller().await.post(&format!("/v2/models/{model}/predict"), body).await;
         assert_eq!(reply.status, status, "{body}");
     }

@@ -2,34 +2,44 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::Duration,
 };
 
 use lineside_gateway::{GatewayConfig, GatewayError, GatewayServer, Services, Shared};
+use lineside_testing::PATIENCE;
 use tokio::{
+    sync::watch,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{self, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{caller::Caller, line::Line};
 
-/// Far more than anything here takes; only a defect waits this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Settings for loopback, with short times.
+/// Settings for loopback. The timeouts exceed [`PATIENCE`], so no test passes by waiting one out.
 pub(crate) fn config() -> GatewayConfig {
+    let long = 2 * PATIENCE;
     GatewayConfig {
         http: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         notice: Duration::ZERO,
-        drain_max: PATIENCE,
+        deadline: long,
+        deadline_max: 2 * long,
+        keep_alive: long,
+        first_byte_max: long,
+        head_max: long,
+        body_idle_max: long,
+        write_idle_max: long,
+        drain_max: long,
         ..GatewayConfig::default()
     }
 }
 
-/// How long an impatient gateway waits. Good clients have no longer either, and their thread may stall.
-pub(crate) const MOMENT: Duration = Duration::from_millis(750);
+/// How long an impatient gateway waits. Good clients have no longer either, so it needs [`Gate::paused`].
+pub(crate) const MOMENT: Duration = Duration::from_millis(200);
+
+/// The step of [`Gate::ticking`], well below every timeout.
+const TICK: Duration = Duration::from_millis(10);
 
 /// The same for a gateway that waits only so long for a client to say something.
 pub(crate) fn impatient(config: GatewayConfig) -> GatewayConfig {
@@ -43,6 +53,7 @@ pub(crate) struct Gate {
     pub(crate) shared: Arc<Shared>,
     pub(crate) services: Arc<Services>,
     pub(crate) shutdown: CancellationToken,
+    clock_steps: watch::Sender<Duration>,
     serving: JoinSet<Result<(), GatewayError>>,
 }
 
@@ -59,11 +70,28 @@ impl Gate {
         Self::serving(Services::new(shared))
     }
 
+    /// A gateway whose clock stands still: no timeout expires and no quota refills until the test moves it.
+    pub(crate) fn paused(config: GatewayConfig) -> Self {
+        Self::paused_on(Shared::new(config))
+    }
+
+    pub(crate) fn paused_on(shared: Arc<Shared>) -> Self {
+        Self::start(Services::new(shared), true)
+    }
+
     pub(crate) fn serving(services: Arc<Services>) -> Self {
+        Self::start(services, false)
+    }
+
+    fn start(services: Arc<Services>, is_paused: bool) -> Self {
+        let (clock_steps, steps) = watch::channel(Duration::ZERO);
         let shared = Arc::clone(&services.shared);
         let line = Arc::new(Line::default());
         let behind = Arc::clone(&line);
         let server = GatewayServer::bind_shared(Arc::clone(&services), move |shard| {
+            if is_paused {
+                pause_shard(steps.clone());
+            }
             behind.shards.lock().unwrap().push(shard);
             Ok(Arc::clone(&behind))
         });
@@ -73,7 +101,23 @@ impl Gate {
         let shutdown = CancellationToken::new();
         let mut serving = JoinSet::new();
         serving.spawn(server.serve(shutdown.clone()));
-        Self { address, grpc_address, line, shared, services, shutdown, serving }
+        Self { address, grpc_address, line, shared, services, shutdown, clock_steps, serving }
+    }
+
+    /// Moves a paused clock. It replaces a step that is still pending, so that a starved shard sees no jump.
+    pub(crate) fn advance(&self, step: Duration) {
+        self.clock_steps.send_replace(step);
+    }
+
+    /// Runs a paused clock until `future` ends: never faster than real time, and without a jump after a freeze.
+    pub(crate) async fn ticking<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut future = Box::pin(future);
+        loop {
+            match timeout(TICK, &mut future).await {
+                Ok(output) => return output,
+                Err(_) => self.advance(TICK),
+            }
+        }
     }
 
     pub(crate) async fn caller(&self) -> Caller {
@@ -87,7 +131,12 @@ impl Gate {
 
     /// Waits until the server has ended, and gives how.
     pub(crate) async fn closed(mut self) -> Result<(), GatewayError> {
-        timeout(PATIENCE, self.serving.join_next()).await.expect("the gateway closes").unwrap().unwrap()
+        let mut serving = std::mem::take(&mut self.serving);
+        self.ticking(timeout(PATIENCE, serving.join_next()))
+            .await
+            .expect("the gateway closes")
+            .unwrap()
+            .unwrap()
     }
 
     /// The value of a metric, 0 where it is not there.
@@ -98,12 +147,19 @@ impl Gate {
     }
 }
 
-/// Waits for a state.
-pub(crate) async fn eventually(what: &str, mut state: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !state().await {
-            sleep(Duration::from_millis(5)).await;
+/// Pauses the clock of the calling shard's runtime, and advances it by `steps` until the gate is dropped.
+#[expect(clippy::disallowed_methods, reason = "both tasks end with the gate or with the shard's runtime")]
+fn pause_shard(mut steps: watch::Receiver<Duration>) {
+    time::pause();
+    // While a blocking task runs, an idle runtime waits for its sockets instead of jumping to the next timer.
+    let (hold, released) = mpsc::sync_channel::<()>(0);
+    tokio::task::spawn_blocking(move || released.recv());
+    tokio::spawn(async move {
+        while steps.changed().await.is_ok() {
+            let step = *steps.borrow_and_update();
+            time::advance(step).await;
         }
-    };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+        time::resume();
+        drop(hold);
+    });
 }

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use lineside_gateway::GatewayConfig;
+use lineside_testing::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -16,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::gate::{Gate, MOMENT, PATIENCE, config, eventually};
+use crate::gate::{Gate, MOMENT, config};
 
 /// A client that does it right.
 pub(crate) struct Session {
@@ -209,9 +210,9 @@ async fn errors_are_the_same_as_over_http_1() {
 
 #[tokio::test]
 async fn a_connection_without_requests_is_closed_in_order() {
-    let gate = Gate::with(GatewayConfig { keep_alive: MOMENT, ..config() });
+    let gate = Gate::paused(GatewayConfig { keep_alive: MOMENT, ..config() });
     let mut idle = Raw::open(&gate, &[]).await;
-    assert!(idle.closed().await, "no leave was taken");
+    assert!(gate.ticking(idle.closed()).await, "no leave was taken");
     // A request that takes longer is no idleness, and neither is one that never ends its head any help.
     let mut session = Session::open(gate.address).await;
     let mut sender = session.sender.clone();
@@ -220,10 +221,10 @@ async fn a_connection_without_requests_is_closed_in_order() {
     eventually("it waits", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
     let mut half = Raw::open(&gate, &[]).await;
     half.frame(HEADERS, 0x1, 1, &head("/livez", "line")).await;
-    half.closed().await;
+    gate.ticking(half.closed()).await;
     gate.line.go.add_permits(1);
     assert_eq!(waiting.join_next().await.unwrap().unwrap(), 200);
-    session.closed().await;
+    gate.ticking(session.closed()).await;
     eventually("all places are free", async || gate.metric("lineside_http_connections").await <= 1.0).await;
 }
 
@@ -272,11 +273,11 @@ async fn a_flood_of_resets_ends_the_connection_and_nothing_else() {
 
 #[tokio::test]
 async fn an_answer_that_is_left_unread_is_taken_back_and_the_others_go_on() {
-    let gate = Gate::with(GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() });
+    let gate = Gate::paused(GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() });
     let mut lazy = Raw::open(&gate, &window(0)).await;
     lazy.get(1, "/v2/models/add").await;
     lazy.wait_for(HEADERS, 1).await;
-    lazy.wait_for(RST_STREAM, 1).await;
+    gate.ticking(lazy.wait_for(RST_STREAM, 1)).await;
     lazy.frame(SETTINGS, 0, 0, &window(60_000)).await;
     lazy.get(3, "/v2/models/add").await;
     lazy.wait_for(HEADERS, 3).await;
@@ -285,11 +286,11 @@ async fn an_answer_that_is_left_unread_is_taken_back_and_the_others_go_on() {
 
 #[tokio::test]
 async fn the_end_of_an_answer_that_is_left_unread_ends_the_connection() {
-    let gate = Gate::with(GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() });
+    let gate = Gate::paused(GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() });
     let mut lazy = Raw::open(&gate, &window(10)).await;
     lazy.get(1, "/v2/models/add").await;
     assert_eq!(lazy.wait_for(DATA, 1).await.len(), 10);
-    lazy.closed().await;
+    gate.ticking(lazy.closed()).await;
 }
 
 #[tokio::test]
@@ -313,7 +314,7 @@ async fn a_head_that_is_too_long_is_refused_and_a_foreign_header_of_http_1_too()
 
 #[tokio::test]
 async fn a_gateway_that_leaves_finishes_what_runs_over_http_2() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let session = Session::open(gate.address).await;
     let mut sender = session.sender.clone();
     let mut waiting = JoinSet::new();
@@ -323,8 +324,8 @@ async fn a_gateway_that_leaves_finishes_what_runs_over_http_2() {
     let mut silent = gate.caller().await;
     idle.wait_for(SETTINGS, 0).await;
     gate.shutdown.cancel();
-    assert!(idle.closed().await, "no leave was taken");
-    silent.closed().await;
+    assert!(gate.ticking(idle.closed()).await, "no leave was taken");
+    gate.ticking(silent.closed()).await;
     gate.line.go.add_permits(1);
     assert_eq!(waiting.join_next().await.unwrap().unwrap(), 200);
     drop(session);

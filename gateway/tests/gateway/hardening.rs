@@ -3,8 +3,10 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use lineside_gateway::GatewayConfig;
+use lineside_testing::eventually;
+use tokio::io::AsyncWriteExt as _;
 
-use crate::gate::{Gate, MOMENT, config, eventually, impatient};
+use crate::gate::{Gate, MOMENT, config, impatient};
 
 const REQUEST: &str = r#"{"inputs":[]}"#;
 
@@ -86,7 +88,7 @@ async fn first_bytes_that_come_one_by_one_are_understood() {
 /// V12 of the facts.
 #[tokio::test]
 async fn two_hundred_heads_that_never_end_are_all_closed_and_a_request_is_served_meanwhile() {
-    let gate = Gate::with(GatewayConfig { head_max: Duration::from_millis(500), ..config() });
+    let gate = Gate::paused(GatewayConfig { head_max: MOMENT, ..config() });
     let mut slow = Vec::new();
     for part in ["G", "PO", "GET /v2 HT", "GET /v2 HTTP/1.1\r\nHost: x\r\nX-A"].iter().cycle().take(200) {
         let mut caller = gate.caller().await;
@@ -98,7 +100,7 @@ async fn two_hundred_heads_that_never_end_are_all_closed_and_a_request_is_served
         assert_eq!(normal.post("/v2/models/echo/infer", REQUEST).await.status, 200);
     }
     for caller in &mut slow {
-        assert!(caller.closed().await < Duration::from_secs(15));
+        gate.ticking(caller.closed()).await;
     }
     eventually("all places are free", async || gate.metric("lineside_http_connections").await <= 2.0).await;
 }
@@ -142,7 +144,7 @@ async fn too_many_headers_and_too_long_ones_are_refused_in_words() {
 
 #[tokio::test]
 async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
-    let gate = Gate::with(impatient(config()));
+    let gate = Gate::paused(impatient(config()));
     let mut silent = gate.caller().await;
     let mut idle = gate.caller().await;
     assert_eq!(idle.get("/livez").await.status, 200);
@@ -153,46 +155,41 @@ async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
         slow.push(caller);
     }
     // A byte now and then does not help.
-    let mut dripping = gate.caller().await;
-    let drip = async {
-        dripping.write("GET /v2 HTTP/1.1\r\nHost: ").await;
-        for _ in 0..12 {
-            dripping.write("x").await;
-            tokio::time::sleep(MOMENT / 4).await;
-        }
-        dripping.closed().await
-    };
-    let served = async { gate.caller().await.get("/v2").await.status };
-    let (_, status) = tokio::join!(drip, served);
-    assert_eq!(status, 200);
-    silent.closed().await;
-    idle.closed().await;
+    let mut dripping = gate.caller().await.into_stream();
+    dripping.write_all(b"GET /v2 HTTP/1.1\r\nHost: ").await.unwrap();
+    assert_eq!(gate.caller().await.get("/v2").await.status, 200);
+    gate.ticking(eventually("it is closed", async || dripping.write_all(b"x").await.is_err())).await;
+    gate.ticking(silent.closed()).await;
+    gate.ticking(idle.closed()).await;
     for caller in &mut slow {
-        caller.closed().await;
+        gate.ticking(caller.closed()).await;
     }
     eventually("all places are free", async || gate.metric("lineside_http_connections").await <= 1.0).await;
 }
 
 #[tokio::test]
 async fn a_connection_is_closed_when_idle_after_a_request_that_outlasted_every_timeout() {
-    let gate = Gate::with(impatient(config()));
+    let gate = Gate::paused(impatient(config()));
     let mut caller = gate.caller().await;
     caller.send("/v2/models/slow/infer", &[], REQUEST).await;
     eventually("the call waits", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
-    gate.caller().await.closed().await;
+    gate.ticking(gate.caller().await.closed()).await;
     gate.line.go.add_permits(1);
     assert_eq!(caller.reply().await.status, 200);
-    caller.closed().await;
+    gate.ticking(caller.closed()).await;
 }
 
 #[tokio::test]
 async fn a_body_that_stops_is_told_so_and_holds_no_place() {
-    let gate =
-        Gate::with(GatewayConfig { body_idle_max: Duration::from_millis(150), in_flight_max: 1, ..config() });
+    let gate = Gate::paused(GatewayConfig {
+        body_idle_max: Duration::from_millis(150),
+        in_flight_max: 1,
+        ..config()
+    });
     let mut stalled = gate.caller().await;
     stalled.write("POST /v2/models/echo/infer HTTP/1.1\r\nHost: x\r\nContent-Length: 500\r\n\r\n{").await;
     assert_eq!(gate.caller().await.post("/v2/models/echo/infer", REQUEST).await.status, 200);
-    let reply = stalled.reply().await;
+    let reply = gate.ticking(stalled.reply()).await;
     assert!(reply.error(408).contains("stalled for 150ms"));
     assert_eq!(reply.header("connection"), Some("close"));
     // A client that dies in the middle of its body leaves nothing behind.

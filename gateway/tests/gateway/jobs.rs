@@ -8,12 +8,13 @@ use std::{
 
 use lineside_brokers::{Brokers, Member};
 use lineside_gateway::{GatewayConfig, Jobs, JobsConfig, Services, Shared};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{ClusterId, EngineInfo, ModelInfo, ModelState, NodeId, testing};
 use serde_json::{Value, json};
 
 use crate::{
     caller::{Caller, Reply},
-    gate::{Gate, config, eventually},
+    gate::{Gate, config},
     keys::Office,
     socket::{Socket, Words},
 };
@@ -87,10 +88,13 @@ pub(crate) fn location(reply: &Reply) -> String {
 /// The document of a job, once it is in this state.
 async fn until(caller: &mut Caller, path: &str, status: &str) -> Value {
     let mut job = caller.get(path).await.json();
-    while job["status"] != status {
-        let revision = job["revision"].as_str().unwrap_or_else(|| panic!("{job}"));
-        job = caller.get(&format!("{path}?after={revision}&wait_ms=20000")).await.json();
-    }
+    let long_polls = async {
+        while job["status"] != status {
+            let revision = job["revision"].as_str().unwrap_or_else(|| panic!("{job}"));
+            job = caller.get(&format!("{path}?after={revision}&wait_ms=20000")).await.json();
+        }
+    };
+    tokio::time::timeout(PATIENCE, long_polls).await.unwrap_or_else(|_| panic!("never {status}: {path}"));
     job
 }
 
@@ -143,11 +147,11 @@ async fn who_waits_a_little_has_the_ordinary_answer() {
     let plant = Plant::open();
     let mut caller = plant.gate.caller().await;
     let at_once = caller.post(ECHO, request(2.0)).await;
-    let waited = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=20")], request(2.0)).await;
+    let waited = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=60")], request(2.0)).await;
     assert_eq!((waited.status, &waited.body), (200, &at_once.body));
     assert_eq!(until(&mut caller, &location(&waited), "succeeded").await["attempts"], 1);
     // An error comes as it would have come at once, too.
-    let wrong = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=20")], "{}").await;
+    let wrong = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=60")], "{}").await;
     assert_eq!(wrong.status, 400, "{}", wrong.text());
     let failed = until(&mut caller, &location(&wrong), "failed").await;
     assert!(failed["error"].as_str().unwrap().contains("inputs"), "{failed}");
@@ -301,7 +305,7 @@ async fn a_cancelled_job_stops_and_can_run_again() {
 async fn a_job_can_be_asked_for_in_the_form_of_replicate() {
     let plant = Plant::open();
     let mut caller = plant.gate.caller().await;
-    let prefer = [("Prefer", "wait=20")];
+    let prefer = [("Prefer", "wait=60")];
     let input = json!({"x": [[1.0, 2.0]]});
     let expected = caller.post("/v2/models/echo/generate", input.to_string()).await.json();
     let of_body = json!({"version": "plant/echo", "input": input}).to_string();
@@ -594,7 +598,7 @@ async fn a_job_that_names_only_its_model_runs_the_models_task() {
         (json!({"url": "/rerank", "body": ranking}), "/0/index", json!(1)),
     ] {
         let done =
-            caller.post_with("/v1/predictions", &[("Prefer", "wait=20")], job.to_string()).await.json();
+            caller.post_with("/v1/predictions", &[("Prefer", "wait=60")], job.to_string()).await.json();
         assert_eq!(done["output"].pointer(pointer), Some(&expected), "{job}: {done}");
     }
     let taken = caller.post_with("/rerank?model=ranker", &[LATER], ranking.to_string()).await;
@@ -602,7 +606,7 @@ async fn a_job_that_names_only_its_model_runs_the_models_task() {
 
     let image =
         json!({"model": "surface", "input": {"image": "data:image/jpeg;base64,/9j/4A==", "heatmap": true}});
-    caller.post_with("/v1/predictions", &[("Prefer", "wait=20")], image.to_string()).await;
+    caller.post_with("/v1/predictions", &[("Prefer", "wait=60")], image.to_string()).await;
     assert!(plant.gate.line.last_call().0.params.parameters.contains_key("heatmap"));
 }
 

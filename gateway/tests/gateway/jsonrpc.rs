@@ -180,10 +180,10 @@ async fn models_are_loaded_and_unloaded_with_what_each_node_says() {
 
 #[tokio::test]
 async fn a_change_that_hangs_ends_at_the_time_of_its_request() {
-    let gate = Gate::with(GatewayConfig { model_control: ModelControl::Open, ..config() });
+    let gate = Gate::paused(GatewayConfig { model_control: ModelControl::Open, ..config() });
     let body = call("models.load", json!({"model": "stuck"}), 1).to_string();
     let headers = [("X-Request-Timeout-Ms", "50")];
-    let answer = gate.caller().await.post_with("/rpc", &headers, body).await.json();
+    let answer = gate.ticking(gate.caller().await.post_with("/rpc", &headers, body)).await.json();
     assert_eq!(answer["error"]["data"]["name"], "DEADLINE_EXCEEDED_RUNNING", "{answer}");
 }
 

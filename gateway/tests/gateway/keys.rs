@@ -175,7 +175,7 @@ async fn a_gateway_that_requires_keys_says_how_to_get_one_and_tells_its_health_t
 
 #[tokio::test]
 async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let office = Office::new();
     let key = office.key(&Office::order("press-7"));
     office.tell(&gate);
@@ -192,8 +192,7 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
         statuses.push(reply.status);
     }
     let heard = statuses.iter().filter(|status| **status == 401).count();
-    // Ten, and one that a slow machine may earn in six seconds.
-    assert!((10..=13).contains(&heard), "{heard} guesses were heard");
+    assert_eq!(heard, 10);
     assert!(statuses.iter().all(|status| [401, 429].contains(status)));
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await.status, 200);
 }
@@ -201,7 +200,7 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
 /// V14.
 #[tokio::test]
 async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let office = Office::new();
     let limited = ApiKeyOrder { rate: Some(1), burst: Some(20), ..Office::order("greedy") };
     let greedy = office.key(&limited);
@@ -209,7 +208,6 @@ async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
     office.tell(&gate);
     let mut first = gate.caller().await;
     let mut second = gate.caller().await;
-    let since = tokio::time::Instant::now();
     let too_much = async {
         let mut served = 0;
         for _ in 0..200 {
@@ -235,14 +233,13 @@ async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
         }
     };
     let (served, ()) = tokio::join!(too_much, little);
-    let most = 21 + since.elapsed().as_secs();
-    assert!(20 <= served && served <= most, "{served} of at most {most} were served");
+    assert_eq!(served, 20);
 }
 
 #[tokio::test]
 async fn keys_of_the_cluster_share_no_quota_of_their_address() {
     let limits = GatewayConfig { rate_per_second: 1, burst: 2, ..config() };
-    let gate = Gate::with(limits);
+    let gate = Gate::paused(limits);
     let office = Office::new();
     let keys: Vec<_> = (0..30).map(|n| office.key(&Office::order(&format!("press-{n}")))).collect();
     office.tell(&gate);

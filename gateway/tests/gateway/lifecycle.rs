@@ -3,11 +3,12 @@
 use std::{num::NonZeroU32, sync::atomic::Ordering, time::Duration};
 
 use lineside_gateway::{GatewayConfig, GatewayError, GatewayServer};
+use lineside_testing::{PATIENCE, eventually};
 use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    gate::{Gate, PATIENCE, config, eventually, impatient},
+    gate::{Gate, config, impatient},
     line::Line,
 };
 
@@ -31,10 +32,10 @@ async fn a_client_that_hangs_up_takes_its_call_back() {
 
 #[tokio::test]
 async fn a_call_that_nobody_ends_is_ended_at_its_deadline() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let mut caller = gate.caller().await;
     let headers = [("X-Request-Timeout-Ms", "50")];
-    let reply = caller.post_with("/v2/models/stuck/infer", &headers, REQUEST).await;
+    let reply = gate.ticking(caller.post_with("/v2/models/stuck/infer", &headers, REQUEST)).await;
     reply.error(504);
     assert_eq!(reply.json()["code"], "DEADLINE_EXCEEDED_RUNNING");
 }
@@ -119,8 +120,7 @@ async fn after_its_notice_a_gateway_finishes_what_runs_and_closes() {
 
 #[tokio::test]
 async fn who_never_said_anything_does_not_hold_up_the_end() {
-    let gate =
-        Gate::with(GatewayConfig { first_byte_max: 9 * PATIENCE, drain_max: 9 * PATIENCE, ..config() });
+    let gate = Gate::open();
     let mut silent = gate.caller().await;
     assert_eq!(gate.caller().await.get("/livez").await.status, 200);
     gate.shutdown.cancel();
@@ -143,7 +143,7 @@ async fn a_request_that_never_ends_does_not_hold_up_the_end() {
 
 #[tokio::test]
 async fn a_connection_that_left_http_behind_may_be_silent_keeps_its_place_and_ends_with_the_gateway() {
-    let gate = Gate::with(impatient(config()));
+    let gate = Gate::paused(impatient(config()));
     let mut socket = gate.caller().await;
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -153,7 +153,7 @@ async fn a_connection_that_left_http_behind_may_be_silent_keeps_its_place_and_en
     for _ in 0..2 {
         let mut idle = gate.caller().await;
         assert_eq!(idle.get("/livez").await.status, 200);
-        idle.closed().await;
+        gate.ticking(idle.closed()).await;
     }
     eventually("only it and who asks are counted", async || {
         (gate.metric("lineside_http_connections").await - 2.0).abs() < 0.5
@@ -167,7 +167,11 @@ async fn a_connection_that_left_http_behind_may_be_silent_keeps_its_place_and_en
     assert_eq!(&pong, b"\x8a\x02hi");
     gate.shutdown.cancel();
     let mut rest = Vec::new();
-    drop(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("it is closed"));
+    drop(
+        gate.ticking(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)))
+            .await
+            .expect("it is closed"),
+    );
     assert!(gate.closed().await.is_ok());
 }
 

@@ -3,22 +3,23 @@
 use std::sync::atomic::Ordering;
 
 use lineside_gateway::GatewayConfig;
+use lineside_testing::eventually;
 use serde_json::json;
 
-use crate::gate::{Gate, config, eventually};
+use crate::gate::{Gate, config};
 
 const ECHO: &str = "/v2/models/echo/infer";
 const SLOW: &str = "/v2/models/slow/infer";
 const REQUEST: &str = r#"{"inputs":[]}"#;
 
-/// One request in 60 seconds cannot come back within a test, so what is used up stays used up.
+/// On a paused clock, what is used up stays used up.
 fn limited(burst: u32) -> GatewayConfig {
     GatewayConfig { rate_per_second: 1, burst, ..config() }
 }
 
 #[tokio::test]
 async fn who_asks_too_much_waits_and_a_second_client_is_unaffected() {
-    let gate = Gate::with(limited(1_000));
+    let gate = Gate::paused(limited(1_000));
     let mut greedy = gate.caller().await;
     let mut held_back = 0;
     let mut served = 0;
@@ -56,7 +57,7 @@ async fn who_asks_too_much_waits_and_a_second_client_is_unaffected() {
 
 #[tokio::test]
 async fn invented_keys_do_not_lift_the_limit_of_an_address() {
-    let gate = Gate::with(limited(5));
+    let gate = Gate::paused(limited(5));
     let mut caller = gate.caller().await;
     let mut served = 0;
     for i in 0..100 {
@@ -64,15 +65,15 @@ async fn invented_keys_do_not_lift_the_limit_of_an_address() {
         served += usize::from(reply.status == 200);
         assert!([200, 429].contains(&reply.status), "{}", reply.text());
     }
-    // Sixteen keys, the address's own burst, and what a slow machine may earn meanwhile.
-    assert!((21..=40).contains(&served), "{served}");
+    // Sixteen keys, and the address's own burst.
+    assert_eq!(served, 21);
     let known = caller.post_with(ECHO, &[("X-Api-Key", "invented 3")], REQUEST).await;
     assert_eq!(known.status, 200);
 }
 
 #[tokio::test]
 async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has_share_one() {
-    let gate = Gate::with(GatewayConfig { model_rate_per_second: 3, x_ratelimit: true, ..config() });
+    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3, x_ratelimit: true, ..config() });
     let mut caller = gate.caller().await;
     let mut served = 0;
     let mut refused = 0;
@@ -105,13 +106,13 @@ async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has
 #[tokio::test]
 async fn bytes_are_charged_and_one_large_body_is_let_through_and_paid_off() {
     let limits = GatewayConfig { bytes_per_second: 100_000, ..config() };
-    let gate = Gate::with(limits);
+    let gate = Gate::paused(limits);
     let large = format!(r#"{{"inputs":[],"id":"{}"}}"#, "x".repeat(2_000_000));
     let mut caller = gate.caller().await;
     let reply = caller.post(ECHO, &large).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
     assert_eq!(reply.header("ratelimit-policy"), Some("\"client-bytes\";q=100000;w=1;qu=\"content-bytes\""));
-    // Twenty seconds' worth, of which a slow machine has waited some by now.
+    // Twenty seconds' worth.
     let reply = caller.post(ECHO, REQUEST).await;
     assert!(reply.error(429).contains("\"client-bytes\" allows 100000 bytes a second"));
     assert_eq!(reply.json()["limit"], "client-bytes");
@@ -125,7 +126,7 @@ async fn bytes_are_charged_and_one_large_body_is_let_through_and_paid_off() {
 
 #[tokio::test]
 async fn rates_change_while_the_gateway_is_open_and_those_that_stay_keep_their_counts() {
-    let gate = Gate::with(limited(2));
+    let gate = Gate::paused(limited(2));
     let mut caller = gate.caller().await;
     while caller.post(ECHO, REQUEST).await.status == 200 {}
     gate.shared.reload(GatewayConfig { x_ratelimit: true, ..limited(2) });
@@ -144,7 +145,7 @@ async fn rates_change_while_the_gateway_is_open_and_those_that_stay_keep_their_c
 #[tokio::test]
 async fn clients_behind_a_trusted_proxy_are_told_apart() {
     let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
-    let gate = Gate::with(GatewayConfig { trusted_proxies, ..limited(2) });
+    let gate = Gate::paused(GatewayConfig { trusted_proxies, ..limited(2) });
     let mut proxy = gate.caller().await;
     for n in 0..10 {
         let of_client = [("X-Forwarded-For", format!("192.0.2.{n}"))];
@@ -153,7 +154,7 @@ async fn clients_behind_a_trusted_proxy_are_told_apart() {
             assert_eq!(proxy.post_with(ECHO, &of_client, REQUEST).await.status, 200);
         }
     }
-    let gate = Gate::with(limited(2));
+    let gate = Gate::paused(limited(2));
     let mut stranger = gate.caller().await;
     let mut refused = 0;
     for n in 0..10 {
@@ -166,7 +167,7 @@ async fn clients_behind_a_trusted_proxy_are_told_apart() {
 
 #[tokio::test]
 async fn one_address_cannot_take_the_connections_of_all_others() {
-    let gate = Gate::with(GatewayConfig { connections_per_address_max: 2, ..config() });
+    let gate = Gate::paused(GatewayConfig { connections_per_address_max: 2, ..config() });
     let mut first = gate.caller().await;
     let mut second = gate.caller().await;
     assert_eq!((first.get("/livez").await.status, second.get("/livez").await.status), (200, 200));
@@ -179,7 +180,7 @@ async fn one_address_cannot_take_the_connections_of_all_others() {
 
 #[tokio::test]
 async fn each_entry_of_a_batch_is_charged() {
-    let gate = Gate::with(limited(3));
+    let gate = Gate::paused(limited(3));
     let call = |id: usize| json!({"jsonrpc": "2.0", "method": "health", "id": id});
     let batch: Vec<_> = (0..10).map(call).collect();
     let mut caller = gate.caller().await;
@@ -187,8 +188,7 @@ async fn each_entry_of_a_batch_is_charged() {
     let answers = reply.as_array().unwrap();
     let (served, refused): (Vec<_>, Vec<_>) =
         answers.iter().partition(|answer| answer.get("result").is_some());
-    // A slow machine may earn a further one meanwhile.
-    assert!((3..=5).contains(&served.len()), "{reply}");
+    assert_eq!(served.len(), 3, "{reply}");
     assert!(refused.iter().all(|answer| answer["error"]["data"]["name"] == "RATE_LIMITED"));
     assert!(refused.iter().all(|answer| 0 < answer["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
 }
@@ -258,7 +258,7 @@ async fn a_batch_has_no_more_places_than_anybody_else() {
 
 #[tokio::test]
 async fn bodies_have_a_bound_together_and_connections_too() {
-    let gate = Gate::with(GatewayConfig {
+    let gate = Gate::paused(GatewayConfig {
         body_bytes_max: 1 << 20,
         bodies_bytes_max: 3 << 19,
         connections_max: 3,

@@ -6,14 +6,15 @@ use lineside_certs::{Authority, Identity, Subject};
 use lineside_gateway::{GatewayConfig, GatewayRpc, Services, Shared};
 use lineside_mesh::{
     CallFailure, Destination, Incoming, Mesh, MeshConfig, Outbound, Reply, Served, Service,
-    testing::TestPresence,
+    testing::{TestPresence, set_patient},
 };
+use lineside_testing::PATIENCE;
 use lineside_wire::{InferParams, Parameters, Role, Tensor, join_tensors, method, wall_clock};
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::{gate::PATIENCE, line::Line};
+use crate::line::Line;
 
 /// A client, and the gateway that it calls.
 pub(crate) struct TestCluster {
@@ -40,6 +41,7 @@ impl TestCluster {
 
     /// The same, with a caller of this role.
     pub(crate) fn with(config: GatewayConfig, role: Role) -> Self {
+        set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         let identity = |role: Role, name: &str| {

@@ -168,9 +168,9 @@ async fn what_a_client_says_of_time_trace_and_session_reaches_the_call() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
     let mut request = add(&json!([1, 2]));
-    request["parameters"] = json!({"timeout": 5_000_000, "priority": 1, "sequence_id": 7, "mark": "x"});
+    request["parameters"] = json!({"timeout": 300_000_000, "priority": 1, "sequence_id": 7, "mark": "x"});
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let headers = [("traceparent", trace), ("X-Request-Timeout-Ms", "2000"), ("X-Request-Id", "shift-7")];
+    let headers = [("traceparent", trace), ("X-Request-Timeout-Ms", "100000"), ("X-Request-Id", "shift-7")];
     let before = tokio::time::Instant::now();
     let reply = caller.post_with("/v2/models/add/infer", &headers, request.to_string()).await;
     assert_eq!(reply.header("x-request-id"), Some("shift-7"));
@@ -179,7 +179,8 @@ async fn what_a_client_says_of_time_trace_and_session_reaches_the_call() {
     assert_eq!((call.context.priority, call.context.session.as_deref()), (1, Some("7")));
     assert!(call.params.parameters.contains_key("mark"));
     let left = call.deadline.saturating_duration_since(before).as_secs_f64();
-    assert!((1.9..10.0).contains(&left), "the shorter of both limits counts, and {left} s are left");
+    let expected = 100.0..=100.0 + before.elapsed().as_secs_f64();
+    assert!(expected.contains(&left), "the shorter of both limits counts, and {left} s are left");
 }
 
 #[tokio::test]

@@ -137,6 +137,20 @@ async fn each_wrong_input_is_named_with_what_it_should_be() {
 
 #[tokio::test]
 async fn lists_far_beyond_their_limits_are_refused_and_take_no_memory_for_it() {
+    refuse_long_lists().await;
+}
+
+#[tokio::test]
+#[ignore = "needs the machine alone"]
+async fn lists_far_beyond_their_limits_are_refused_quickly() {
+    let slowest = refuse_long_lists().await;
+    // A second is promised for an optimised build.
+    assert!(slowest < Duration::from_secs(10), "{slowest:?}");
+}
+
+/// Checks that oversized lists are refused, and returns the longest response time.
+async fn refuse_long_lists() -> Duration {
+    let mut slowest = Duration::ZERO;
     let gate = Gate::open();
     let mut caller = gate.caller().await;
     let list = |entry: &dyn Fn(usize) -> String| (0..100_000).map(entry).collect::<Vec<_>>().join(",");
@@ -165,10 +179,10 @@ async fn lists_far_beyond_their_limits_are_refused_and_take_no_memory_for_it() {
         let since = tokio::time::Instant::now();
         let words = caller.post(INFER, &body).await.error(400);
         assert!(words.contains(expected), "{body:.100}: {words}");
-        // A second is promised for the real thing; this one is not optimised, and shares its machine.
-        assert!(since.elapsed() < Duration::from_secs(10), "{body:.100}: {:?}", since.elapsed());
+        slowest = slowest.max(since.elapsed());
     }
     assert_eq!(caller.get("/livez").await.status, 200);
+    slowest
 }
 
 #[tokio::test]
@@ -226,7 +240,7 @@ async fn a_body_over_the_limit_is_refused_and_its_sender_can_read_why() {
 
 #[tokio::test]
 async fn a_path_or_method_that_is_not_there_is_told_what_is() {
-    let gate = Gate::open();
+    let gate = Gate::with(GatewayConfig { deadline_max: GatewayConfig::default().deadline_max, ..config() });
     let mut caller = gate.caller().await;
     assert!(caller.get("/v3").await.error(404).contains("GET /docs"));
     let reply = caller.get(INFER).await;
@@ -247,11 +261,11 @@ async fn a_path_or_method_that_is_not_there_is_told_what_is() {
 
 #[tokio::test]
 async fn a_client_has_no_more_time_than_the_gateway_gives() {
-    let most = Duration::from_secs(5);
+    let most = Duration::from_secs(500);
     let gate = Gate::with(GatewayConfig { deadline: most / 5, deadline_max: most, ..config() });
     let mut caller = gate.caller().await;
-    let reply = caller.post_with(INFER, &[("X-Request-Timeout-Ms", "5001")], "{}").await;
-    assert!(reply.error(400).contains("from 1 to 5000"));
+    let reply = caller.post_with(INFER, &[("X-Request-Timeout-Ms", "500001")], "{}").await;
+    assert!(reply.error(400).contains("from 1 to 500000"));
     let patient = r#"{"inputs":[],"parameters":{"timeout":3600000000}}"#;
     let before = tokio::time::Instant::now();
     caller.post(INFER, patient).await.error(400);

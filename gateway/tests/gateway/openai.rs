@@ -125,7 +125,7 @@ async fn what_the_gateway_itself_refuses_has_that_form_too() {
 
 #[tokio::test]
 async fn each_text_is_charged_as_a_call() {
-    let gate = tasks::gate_with(GatewayConfig { rate_per_second: 1, burst: 3, ..config() });
+    let gate = tasks::limited_gate();
     let mut caller = gate.caller().await;
     let request = |texts: usize| json!({"model": "texts", "input": vec!["a"; texts]}).to_string();
     let reply = caller.post("/v1/embeddings", request(4)).await;

@@ -1,9 +1,6 @@
 //! What the gateway says of itself, to programs and to people.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex};
 
 use lineside_gateway::{GatewayConfig, KeysMode, ModelControl};
 use serde_json::Value;
@@ -210,7 +207,6 @@ async fn every_route_answers_as_the_document_says() {
     let gate = tasks::gate_with(GatewayConfig {
         model_control: ModelControl::Open,
         body_bytes_max: 1 << 20,
-        body_idle_max: Duration::from_millis(50),
         shared_memory: true,
         ..config()
     });

@@ -2,6 +2,7 @@
 
 use lineside_certs::ApiKeyOrder;
 use lineside_gateway::{GatewayConfig, Order};
+use lineside_testing::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -10,7 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    gate::{Gate, PATIENCE, config, eventually},
+    gate::{Gate, config},
     keys::Office,
     line::PRESS,
     socket::{Socket, Words},

@@ -1,20 +1,21 @@
 //! The same gateway over QUIC: real certificates, two meshes, the same limits.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use lineside_gateway::GatewayConfig;
 use lineside_mesh::{CallFailure, Outbound};
+use lineside_testing::eventually;
 use lineside_wire::{
     ChangeParams, ChangeResult, ClusterStatus, Datatype, FaultCode, Health, InferParams, InferResult,
     MembersResult, ModelInfo, ModelParams, ModelsResult, Parameters, Role, StatisticsResult, Tensor,
     decode_part, method, split_tensors,
 };
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 use crate::{
-    gate::{PATIENCE, config, eventually},
+    gate::config,
     line::PRESS,
     mesh::{TestCluster, infer},
 };
@@ -132,32 +133,27 @@ async fn the_limits_are_those_of_the_whole_gateway() {
     assert_eq!(second, FaultCode::Busy);
 
     let cluster = TestCluster::new(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
-    let mut codes = Vec::new();
-    for _ in 0..6 {
-        if let Err(CallFailure::Fault { fault, .. }) = cluster.call(infer("echo", &[])).await {
-            assert!(fault.retry_after_ms.is_some_and(|wait| 0 < wait));
-            codes.push(fault.code);
-        }
-    }
-    assert!(codes.contains(&FaultCode::RateLimited), "{codes:?}");
+    let (since, mut served) = (Instant::now(), 0_u64);
+    let failure = eventually("the quota is used up", async || {
+        let reply = cluster.call(infer("echo", &[])).await;
+        served += u64::from(reply.is_ok());
+        assert!(served <= 2 + since.elapsed().as_secs(), "{served} calls were served");
+        reply.err()
+    })
+    .await;
+    let CallFailure::Fault { fault, .. } = failure else { panic!("no fault: {failure:?}") };
+    assert_eq!(fault.code, FaultCode::RateLimited);
+    assert!(fault.retry_after_ms.is_some_and(|wait| 0 < wait));
 }
 
 #[tokio::test]
 async fn a_peer_that_takes_its_call_back_frees_the_cluster() {
     let cluster = TestCluster::new(config());
-    let cancelled = async {
-        let mut call = Box::pin(cluster.call(infer("slow", &[])));
-        loop {
-            tokio::select! {
-                _ = &mut call => panic!("it has no answer"),
-                () = tokio::time::sleep(Duration::from_millis(5)) => {}
-            }
-            if cluster.line.waiting.load(Ordering::SeqCst) > 0 {
-                return;
-            }
-        }
-    };
-    timeout(PATIENCE, cancelled).await.expect("the call arrives");
+    let arrives = eventually("the call arrives", async || cluster.line.waiting.load(Ordering::SeqCst) > 0);
+    tokio::select! {
+        _ = cluster.call(infer("slow", &[])) => panic!("it has no answer"),
+        () = arrives => {}
+    }
     eventually("no call waits", async || cluster.line.waiting.load(Ordering::SeqCst) == 0).await;
     assert!(0 < cluster.line.dropped.load(Ordering::SeqCst));
 }

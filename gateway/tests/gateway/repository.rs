@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_gateway::{Change, GatewayConfig, ModelControl};
+use lineside_testing::PATIENCE;
 use serde_json::json;
 
 use crate::{
@@ -74,10 +75,10 @@ async fn a_load_reaches_every_node_and_tells_what_each_did() {
     assert!(changes.iter().all(|(_, params, _)| params.model.as_str() == "add" && params.nodes.is_empty()));
     // Loading takes long: it has all the time that there is, unless the client says less.
     let now = tokio::time::Instant::now();
-    assert!(now + Duration::from_secs(50) < changes[0].2);
+    assert!(now + config().deadline_max - PATIENCE < changes[0].2);
     caller.post_with(load, &[("X-Request-Timeout-Ms", "5000")], "").await;
     let deadline = gate.line.changes.lock().unwrap().last().unwrap().2;
-    assert!(deadline < now + Duration::from_secs(10));
+    assert!(deadline <= tokio::time::Instant::now() + Duration::from_secs(5));
 }
 
 #[tokio::test]

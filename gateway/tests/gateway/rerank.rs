@@ -1,10 +1,9 @@
 //! What the clients of Cohere, Jina and TEI find here.
 
 use lineside_certs::ApiKeyOrder;
-use lineside_gateway::GatewayConfig;
 use serde_json::{Value, json};
 
-use crate::{gate::config, keys::Office, tasks};
+use crate::{keys::Office, tasks};
 
 const TEI: &str = r#"{"query":"heat","texts":["lid","bearing"],"return_text":true}"#;
 
@@ -68,7 +67,7 @@ async fn a_model_of_another_kind_names_its_own_route() {
 
 #[tokio::test]
 async fn each_document_is_charged_as_a_call() {
-    let gate = tasks::gate_with(GatewayConfig { rate_per_second: 1, burst: 3, ..config() });
+    let gate = tasks::limited_gate();
     let request = json!({"query": "heat", "texts": ["a", "b", "c", "d"]});
     let reply = gate.caller().await.post("/rerank", request.to_string()).await;
     assert_eq!((reply.status, &reply.json()["error_type"]), (429, &json!("Overloaded")));

@@ -5,6 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use futures_util::{SinkExt, StreamExt};
 use lineside_certs::{ApiKeyOrder, Authority, Trust};
 use lineside_gateway::GatewayConfig;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::wall_clock;
 use serde_json::{Value, json};
 use tokio::{
@@ -17,7 +18,7 @@ use tokio_tungstenite::{
     tungstenite::{Message, protocol::Role},
 };
 
-use crate::gate::{Gate, PATIENCE, config, eventually};
+use crate::gate::{Gate, config};
 
 /// A client.
 pub(crate) struct Socket {
@@ -357,7 +358,7 @@ impl Socket {
 
 #[tokio::test]
 async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
-    let gate = Gate::with(GatewayConfig { rate_per_second: 1, burst: 4, ..config() });
+    let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 4, ..config() });
     // Opening costs one.
     let mut socket = Socket::open(&gate).await;
     let health = |id: i32| call("health", &json!({}), &json!(id));
@@ -374,7 +375,7 @@ async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
 
 #[tokio::test]
 async fn a_message_that_is_too_long_or_broken_ends_the_socket_with_the_reason() {
-    let gate = Gate::with(GatewayConfig { body_bytes_max: 10_000, bodies_bytes_max: 100_000, ..config() });
+    let gate = Gate::paused(GatewayConfig { body_bytes_max: 10_000, bodies_bytes_max: 100_000, ..config() });
     let mut socket = Socket::open(&gate).await;
     socket.say("x".repeat(9_000)).await;
     assert_eq!(socket.hear_json().await["error"]["code"], -32700);
@@ -524,12 +525,12 @@ async fn a_gateway_that_leaves_answers_what_runs_and_says_goodbye() {
 
 #[tokio::test]
 async fn a_gateway_that_leaves_waits_for_no_call_longer_than_it_may() {
-    let gate = Gate::with(GatewayConfig { drain_max: Duration::from_millis(1_200), ..config() });
+    let gate = Gate::paused(GatewayConfig { drain_max: Duration::from_millis(1_200), ..config() });
     let mut socket = Socket::open(&gate).await;
     socket.say_json(&infer("stuck", &json!(1))).await;
     eventually("it runs", async || gate.line.calls.lock().unwrap().len() == 1).await;
     gate.shutdown.cancel();
-    assert_eq!(socket.ends().await.map(|(code, _)| code), Some(1001));
+    assert_eq!(gate.ticking(socket.ends()).await.map(|(code, _)| code), Some(1001));
     gate.closed().await.unwrap();
 }
 
@@ -546,7 +547,7 @@ async fn a_defect_ends_its_own_socket_and_no_other() {
 
 #[tokio::test]
 async fn a_socket_keeps_the_place_of_its_connection() {
-    let gate = Gate::with(GatewayConfig { connections_max: 2, ..config() });
+    let gate = Gate::paused(GatewayConfig { connections_max: 2, ..config() });
     let sockets = (Socket::open(&gate).await, Socket::open(&gate).await);
     let mut caller = gate.caller().await;
     assert!(caller.reply().await.error(503).contains("connections_max"));

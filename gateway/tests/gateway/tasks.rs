@@ -18,7 +18,15 @@ pub(crate) fn gate() -> Gate {
 }
 
 pub(crate) fn gate_with(config: GatewayConfig) -> Gate {
-    let gate = Gate::with(config);
+    with_tasks(Gate::with(config))
+}
+
+/// The same with a quota of three calls, which does not refill.
+pub(crate) fn limited_gate() -> Gate {
+    with_tasks(Gate::paused(GatewayConfig { rate_per_second: 1, burst: 3, ..config() }))
+}
+
+fn with_tasks(gate: Gate) -> Gate {
     gate.line.has_tasks.store(true, Ordering::SeqCst);
     gate
 }

@@ -4,6 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use lineside_certs::{Authority, Clock, Identity, Revoke, Subject, Trust, server_name_of, web_provider};
 use lineside_gateway::{GatewayConfig, Shared, WebTls, WebTlsError};
+use lineside_testing::eventually;
 use lineside_wire::{Role, wall_clock};
 use rustls::{
     ClientConfig, ProtocolVersion, RootCertStore, SupportedProtocolVersion,
@@ -16,7 +17,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     caller::Caller,
-    gate::{Gate, PATIENCE, config, eventually, impatient},
+    gate::{Gate, config, impatient},
     h2::Session,
 };
 
@@ -205,20 +206,23 @@ async fn who_is_revoked_loses_its_connection_and_gets_no_other() {
 #[tokio::test]
 async fn who_begins_tls_and_falls_silent_is_closed() {
     let office = Office::open();
-    let gate = encrypted(impatient(config()), office.web(false));
+    let tls = Some(Arc::new(office.web(false)));
+    let gate = Gate::paused_on(Shared::with(impatient(config()), tls, Clock::system()));
     // The head of a handshake, and nothing after it.
     let mut half = gate.caller().await;
     half.write("\x16\x03\x01\x02\0\x01\0").await;
     // A handshake, and nothing after it.
     let mut silent = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
-    silent.closed().await;
+    gate.ticking(silent.closed()).await;
     let stream = office.dial(&gate, &["h2"], BOTH, None).await.unwrap();
     let mut h2 = Session::over(stream).await;
-    h2.closed().await;
+    gate.ticking(h2.closed()).await;
     let mut slow = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
     slow.write("GET /v2 HT").await;
-    slow.closed().await;
-    assert!(half.closed().await < PATIENCE);
+    gate.ticking(slow.closed()).await;
+    // The handshake timeout is fixed.
+    gate.advance(Duration::from_secs(5));
+    half.closed().await;
     eventually("all places are free", async || {
         let caller = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
         drop(caller);

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use lineside_gateway::{GatewayConfig, JobsConfig};
+use lineside_testing::PATIENCE;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -18,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     caller::{Caller, Reply},
-    gate::{Gate, PATIENCE, config},
+    gate::{Gate, config},
     jobs::Plant,
 };
 

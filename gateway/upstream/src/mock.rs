@@ -7,6 +7,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderName};
+use lineside_testing::PATIENCE;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
     net::TcpListener,
@@ -151,18 +152,10 @@ impl Mock {
     }
 }
 
-/// A call of `model` with a deadline in 30 s and a response of at most 1 MiB.
+/// A call of `model` with a patient deadline and a response of at most 1 MiB.
 pub(crate) fn forwarding(model: &str) -> Forwarding<'_> {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + PATIENCE;
     Forwarding { body_bytes_max: 1 << 20, ..Forwarding::control(model, deadline) }
-}
-
-pub(crate) async fn eventually(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "the condition never held");
-        sleep(Duration::from_millis(5)).await;
-    }
 }
 
 pub(crate) async fn serve(

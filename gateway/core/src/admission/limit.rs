@@ -28,7 +28,7 @@ use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use governor::{
     Quota, RateLimiter,
-    clock::{Clock, DefaultClock, Reference as _},
+    clock::{Clock, Reference as _},
     middleware::StateInformationMiddleware,
 };
 use lineside_wire::NodeId;
@@ -89,8 +89,20 @@ pub enum ClientKey {
     OtherModels,
 }
 
+/// Tokio's clock for governor, so that quotas and timeouts follow the same time.
+#[derive(Clone, Copy, Debug)]
+pub struct TokioClock;
+
+impl Clock for TokioClock {
+    type Instant = std::time::Instant;
+
+    fn now(&self) -> Self::Instant {
+        tokio::time::Instant::now().into_std()
+    }
+}
+
 /// Limits each client to a rate with a burst.
-pub struct Limiter<C: Clock = DefaultClock> {
+pub struct Limiter<C: Clock = TokioClock> {
     limit: Limit,
     limiter: RateLimiter<Charge, Clients, C, StateInformationMiddleware>,
     clients: Clients,
@@ -112,13 +124,13 @@ impl<C: Clock> std::fmt::Debug for Limiter<C> {
 impl Limiter {
     /// One with a rate a second; without a burst, a second's worth can come at once.
     pub fn new(limit: Limit, rate: NonZeroU32, burst: Option<NonZeroU32>) -> Self {
-        Self::with_clock(limit, quota(rate, burst), CLIENTS_MAX, DefaultClock::default())
+        Self::with_clock(limit, quota(rate, burst), CLIENTS_MAX, TokioClock)
     }
 
     /// The one for keys that are not valid.
     pub(crate) fn of_failed_keys() -> Self {
         let quota = Quota::per_minute(FAILED_KEYS_PER_MINUTE);
-        Self::with_clock(Limit::FailedKeys, quota, CLIENTS_MAX, DefaultClock::default())
+        Self::with_clock(Limit::FailedKeys, quota, CLIENTS_MAX, TokioClock)
     }
 }
 
@@ -178,7 +190,7 @@ impl<C: Clock + Clone> Limiter<C> {
 }
 
 /// The limits of one gateway. Those whose rates do not change are carried over into the next ones.
-pub struct Limits<C: Clock = DefaultClock> {
+pub struct Limits<C: Clock = TokioClock> {
     client: Option<Arc<Limiter<C>>>,
     bytes: Option<Arc<Limiter<C>>>,
     model: Option<Arc<Limiter<C>>>,

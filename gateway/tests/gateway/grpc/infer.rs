@@ -3,6 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
+use lineside_testing::eventually;
 use lineside_wire::{Datatype, Parameter};
 use tonic::{Code, Request, codec::CompressionEncoding};
 
@@ -15,7 +16,7 @@ use super::{
     },
 };
 use crate::{
-    gate::{Gate, eventually},
+    gate::{Gate, config},
     line::PRESS,
 };
 
@@ -243,16 +244,16 @@ async fn wrong_requests_are_refused_in_words() {
 
 #[tokio::test]
 async fn a_deadline_is_kept_and_the_call_taken_back() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let client = Client::of(&gate).await;
     let mut request = Request::new(byte("stuck", 1));
     request.set_timeout(Duration::from_millis(80));
-    let status = client.inference().model_infer(request).await.unwrap_err();
+    let status = gate.ticking(client.inference().model_infer(request)).await.unwrap_err();
     refused(&status, Code::DeadlineExceeded, "DEADLINE_EXCEEDED_RUNNING", "maybe");
 
     let mut asked = byte("stuck", 1);
     asked.parameters.insert("timeout".to_owned(), parameter(ParameterChoice::Int64Param(80_000)));
-    let status = client.inference().model_infer(asked).await.unwrap_err();
+    let status = gate.ticking(client.inference().model_infer(asked)).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
 
     let mut request = Request::new(byte("echo", 1));

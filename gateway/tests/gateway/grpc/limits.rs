@@ -13,6 +13,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use lineside_gateway::{GatewayConfig, KeysMode};
+use lineside_testing::{PATIENCE, eventually};
 use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 use tonic::{Code, Status};
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     caller::Caller,
-    gate::{Gate, PATIENCE, config, eventually},
+    gate::{Gate, config},
 };
 
 const INFER: &str = "/inference.GRPCInferenceService/ModelInfer";
@@ -92,7 +93,7 @@ async fn models_are_changed_only_by_those_who_may() {
 
 #[tokio::test]
 async fn over_its_quota_a_client_is_told_when_to_come_again() {
-    let gate = Gate::with(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
+    let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
     let client = Client::of(&gate).await;
     let mut statuses = Vec::new();
     for _ in 0..6 {

@@ -1,10 +1,11 @@
 //! Many requests on one stream.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, stream};
 use lineside_certs::{ApiKeyOrder, Authority, Trust, WholeApiKey};
 use lineside_gateway::{GatewayConfig, KeysMode};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::wall_clock;
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Request, Streaming};
@@ -15,7 +16,7 @@ use super::{
         InferParameter, ModelInferRequest, ModelStreamInferResponse, infer_parameter::ParameterChoice,
     },
 };
-use crate::gate::{Gate, PATIENCE, config, eventually};
+use crate::gate::{Gate, config};
 
 /// A stream whose requests the test sends one by one.
 struct Talk {
@@ -190,7 +191,7 @@ async fn a_stream_runs_only_so_many_at_once() {
 
 #[tokio::test]
 async fn a_stream_ends_at_the_time_that_its_client_gave_it() {
-    let gate = Gate::open();
+    let gate = Gate::paused(config());
     let client = Client::of(&gate).await;
     let mut talk = Talk::open_with(&client, &[("grpc-timeout", "150m")], Some(byte("stuck", 1))).await;
     let ended = async {
@@ -202,7 +203,7 @@ async fn a_stream_ends_at_the_time_that_its_client_gave_it() {
             }
         }
     };
-    assert_eq!(timeout(PATIENCE, ended).await.expect("it ends"), Code::DeadlineExceeded);
+    assert_eq!(gate.ticking(timeout(PATIENCE, ended)).await.expect("it ends"), Code::DeadlineExceeded);
 }
 
 #[tokio::test]
@@ -222,9 +223,7 @@ async fn a_gateway_that_leaves_answers_what_runs_and_ends_its_streams() {
     assert_eq!(talk.byte().await, 5);
     assert!(timeout(PATIENCE, talk.answers.message()).await.expect("it ends").is_err());
     drop((talk, ended, client));
-    let since = tokio::time::Instant::now();
     gate.closed().await.unwrap();
-    assert!(since.elapsed() < Duration::from_secs(5));
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::stream;
+use lineside_testing::PATIENCE;
 use tokio::time::timeout;
 use tonic::{Code, Request};
 use tonic_health::pb::{
@@ -11,7 +12,7 @@ use tonic_health::pb::{
 use tonic_reflection::pb::{v1, v1alpha};
 
 use super::client::{Client, Wire, origin};
-use crate::gate::{Gate, PATIENCE};
+use crate::gate::Gate;
 
 fn health(client: &Client) -> HealthClient<Wire> {
     HealthClient::with_origin(client.wire.clone(), origin())

@@ -6,10 +6,11 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{NodeId, wall_clock};
 use proptest::prelude::*;
 use tempfile::TempDir;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 
 use super::{ledger::DAY, *};
 
@@ -65,7 +66,7 @@ impl TestCluster {
         cluster.configure(holders, requests);
         (0..names.len()).filter(|at| names[*at] != "node").for_each(|at| cluster.boot(at));
         let has_met = |at: &usize| cluster.at(*at).at_present(|exchange, _| exchange.has_called_all());
-        until(|| cluster.running.keys().all(has_met)).await;
+        eventually("the gateways have met", async || cluster.running.keys().all(has_met)).await;
         cluster
     }
 
@@ -109,12 +110,10 @@ impl TestCluster {
 
     /// Uses so many requests at once, as soon as they are admitted.
     async fn spend(&self, at: usize, requests: u64) {
-        let admitted = async {
-            while self.at(at).reserve(Usage { requests, ..ONE }).await.is_err() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(Duration::from_secs(60), admitted).await.unwrap();
+        eventually("the requests are admitted", async || {
+            self.at(at).reserve(Usage { requests, ..ONE }).await.map(drop).map_err(|over| over.message)
+        })
+        .await;
     }
 
     async fn rejection(&self, at: usize) -> OverBudget {
@@ -122,23 +121,27 @@ impl TestCluster {
     }
 
     async fn reports(&self, at: usize, text: &str) {
-        until(|| self.at(at).status().problem.is_some_and(|problem| problem.contains(text))).await;
+        eventually(text, async || self.at(at).status().problem.is_some_and(|problem| problem.contains(text)))
+            .await;
     }
 }
 
-async fn until(holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), waiting).await.unwrap();
+/// Stops the clock while the guard lives, so that a slow disk cannot cause a timeout.
+#[expect(clippy::disallowed_methods, reason = "a blocking task keeps a paused clock from auto-advancing")]
+fn stop_clock() -> std::sync::mpsc::SyncSender<()> {
+    tokio::time::pause();
+    let (guard, released) = std::sync::mpsc::sync_channel(0);
+    tokio::task::spawn_blocking(move || released.recv_timeout(PATIENCE));
+    guard
 }
 
 #[tokio::test]
 async fn ten_requests_admit_exactly_ten_through_any_gateway() {
     let cluster = TestCluster::start(&["a", "b", "c"], &["a", "b", "c"], 10).await;
-    until(|| (0..3).all(|at| cluster.at(at).at_present(|exchange, _| exchange.ledger.has_share()))).await;
+    eventually("each has its share", async || {
+        (0..3).all(|at| cluster.at(at).at_present(|exchange, _| exchange.ledger.has_share()))
+    })
+    .await;
     let burst = join_all((0..30).map(|_| cluster.at(1).reserve(ONE))).await;
     let admitted = burst.into_iter().flatten().count();
     // Only a disk that stalls for a second leaves any.
@@ -165,7 +168,7 @@ async fn one_large_request_gathers_the_whole_budget() {
 #[tokio::test]
 async fn a_partition_leaves_a_gateway_its_part_and_rejections_do_not_wait() {
     let cluster = TestCluster::start(&["a", "b"], &[], 100).await;
-    until(|| cluster.at(1).status().left.requests == 25).await;
+    eventually("a quarter is lent", async || cluster.at(1).status().left.requests == 25).await;
     cluster.network.is_cut.store(true, Relaxed);
     cluster.spend(1, 25).await;
     cluster.spend(0, 75).await;
@@ -179,7 +182,10 @@ async fn a_clean_stop_loses_nothing_and_a_crash_one_block() {
     let mut cluster = TestCluster::start(&["a"], &[], 1280).await;
     cluster.spend(0, 100).await;
     for (is_clean, left) in [(true, 1180), (false, 1170)] {
-        until(|| !cluster.at(0).at_present(|exchange, _| exchange.ledger.needs_save())).await;
+        eventually("the ledger is saved", async || {
+            !cluster.at(0).at_present(|exchange, _| exchange.ledger.needs_save())
+        })
+        .await;
         cluster.stop(0, is_clean).await;
         cluster.boot(0);
         assert_eq!(cluster.at(0).status().left.requests, left);
@@ -190,6 +196,7 @@ async fn a_clean_stop_loses_nothing_and_a_crash_one_block() {
 async fn settling_releases_the_rest_and_counts_an_excess() {
     let cluster = TestCluster::start(&["a"], &[], 100).await;
     cluster.spend(0, 1).await;
+    let _clock = stop_clock();
     for (used, left) in [(5, 94), (200, 0)] {
         let reservation = cluster.at(0).reserve(Usage { requests: 50, ..ONE }).await.unwrap();
         reservation.settle(Usage { requests: used, ..ONE });
@@ -263,10 +270,10 @@ async fn a_new_holder_waits_for_midnight_and_a_new_limit_does_not() {
 #[tokio::test]
 async fn a_lowered_limit_takes_back_what_was_lent() {
     let mut cluster = TestCluster::start(&["a", "b"], &[], 1000).await;
-    until(|| cluster.at(1).status().left.requests == 250).await;
+    eventually("a quarter is lent", async || cluster.at(1).status().left.requests == 250).await;
     cluster.spend(0, 100).await;
     cluster.configure(&[], 100);
-    until(|| cluster.at(1).status().left.requests == 0).await;
+    eventually("the loan is returned", async || cluster.at(1).status().left.requests == 0).await;
 }
 
 #[tokio::test]

@@ -95,8 +95,8 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
     assert!(forwarded(Owner::Key([0x1a; 8])) && !forwarded(Owner::Anybody));
 }
 
-#[test]
-fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
+#[tokio::test(start_paused = true)]
+async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
     let key = ApiKey { rate: Some(1), burst: Some(2), ..known(&["*"], &["infer"]) };
     let first = KeyRing::new(vec![key.clone()], &KeyRing::default());
     let charged = |ring: &KeyRing, key: &ApiKey| {
@@ -239,8 +239,8 @@ fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
     assert_eq!(methods, allowed);
 }
 
-#[test]
-fn guesses_cost_and_a_valid_key_is_not_shut_out_by_them() {
+#[tokio::test(start_paused = true)]
+async fn guesses_cost_and_a_valid_key_is_not_shut_out_by_them() {
     let shared = Shared::new(GatewayConfig::default());
     shared.auth.set_keys(vec![known(&["*"], &["infer"])]);
     let guess = |text: &str| shared.auth.caller(&origin(), &head(&[("x-api-key", text)]));
@@ -248,7 +248,7 @@ fn guesses_cost_and_a_valid_key_is_not_shut_out_by_them() {
     let refusals: Vec<_> = (0..12).map(|_| guess(&wrong).unwrap_err()).collect();
     let (told, held): (Vec<_>, Vec<_>) =
         refusals.iter().partition(|one| one.status == StatusCode::UNAUTHORIZED);
-    assert!((10..=11).contains(&told.len()), "{}", told.len());
+    assert_eq!(told.len(), 10);
     assert!(held.iter().all(|one| one.limit == Some("failed-keys") && one.retry_after_seconds().is_some()));
     assert!(guess(TEXT).is_ok());
     let elsewhere = Origin { address: IpAddr::from([10, 0, 0, 8]), ..origin() };

@@ -224,8 +224,8 @@ fn a_limit_of_its_own_takes_the_place_of_everybodys() {
     assert_eq!((0..5).filter(|_| charge(None)).count(), 1);
 }
 
-#[test]
-fn limits_that_stay_the_same_keep_their_counts() {
+#[tokio::test(start_paused = true)]
+async fn limits_that_stay_the_same_keep_their_counts() {
     let config = GatewayConfig { rate_per_second: 1, burst: 2, ..GatewayConfig::default() };
     let used = |limits: &Limits| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
@@ -237,6 +237,8 @@ fn limits_that_stay_the_same_keep_their_counts() {
     assert_eq!(used(&first), 0);
     let same = Limits::new(&GatewayConfig { model_rate_per_second: 9, ..config.clone() }, Some(&first));
     assert_eq!(used(&same), 2, "what was used up stays used up");
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(used(&same), 1, "a second refills one request");
     let other = Limits::new(&GatewayConfig { burst: 3, ..config }, Some(&same));
     assert_eq!(used(&other), 0);
     assert_eq!(used(&Limits::new(&GatewayConfig::default(), Some(&other))), 0, "no limit");

@@ -3,22 +3,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     Datatype, Executed, InferParams, Parameter, Parameters, PayloadBuilder, Task, Tensor, bytes_tensor,
     join_tensors, split_tensors,
 };
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{self, Instant};
 
 use super::{delta, end, finish, params, seed, text, token};
 use crate::{
     Forwarding, UpstreamError, UpstreamFailure, UpstreamStream,
     config::Protocol,
-    mock::{Mock, MockResponse, Then, eventually, forwarding},
+    mock::{Mock, MockResponse, Then, forwarding},
     openai::{describe, embed},
 };
 
-const LONG: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(100);
 
 fn events(body: impl AsRef<[u8]>, then: Then) -> MockResponse {
@@ -40,7 +41,7 @@ async fn start(
 }
 
 async fn whole(mock: &Mock) -> Vec<lineside_wire::GeneratedItem> {
-    let mut stream = start(mock, LONG, forwarding("big")).await.unwrap();
+    let mut stream = start(mock, PATIENCE, forwarding("big")).await.unwrap();
     let mut items = Vec::new();
     while let Some(item) = stream.next().await.unwrap() {
         items.push(item);
@@ -59,7 +60,7 @@ async fn max_tokens_is_renamed_where_the_server_asks_for_it() {
     assert_eq!(second.line, "POST /v1/chat/completions");
     assert_eq!((second.json().get("max_tokens"), &second.json()["max_completion_tokens"]), (None, &json!(8)));
 
-    assert!(start(&mock, LONG, forwarding("big")).await.is_err());
+    assert!(start(&mock, PATIENCE, forwarding("big")).await.is_err());
     assert_eq!(mock.requests().len(), 4);
 }
 
@@ -75,12 +76,20 @@ async fn failure_before_the_first_token_is_an_error_of_the_call() {
         ("<html>".to_owned(), Then::Hang, "HTML"),
     ] {
         let mock = Mock::start([events(body, then)]).await;
-        let error = start(&mock, LONG, forwarding("big")).await.err().unwrap();
+        let error = start(&mock, PATIENCE, forwarding("big")).await.err().unwrap();
         assert!(error.failure == UpstreamFailure::Failed && error.fault.message.contains(words), "{error}");
     }
     let mock = Mock::start([events(role, keep_alives())]).await;
-    let soon = Forwarding { deadline: Instant::now() + Duration::from_secs(1), ..forwarding("big") };
-    assert_eq!(start(&mock, LONG, soon).await.err().unwrap().failure, UpstreamFailure::Timeout);
+    let call = forwarding("big");
+    let skip_ahead = async {
+        eventually("the request arrives", async || mock.requests().len() == 1).await;
+        // Keep-alives go on arriving during the time that is left.
+        time::pause();
+        time::advance(call.deadline - SHORT - Instant::now()).await;
+        time::resume();
+    };
+    let (started, ()) = tokio::join!(start(&mock, PATIENCE, call), skip_ahead);
+    assert_eq!(started.err().unwrap().failure, UpstreamFailure::Timeout);
 }
 
 #[tokio::test]
@@ -91,18 +100,20 @@ async fn failure_after_the_first_token_ends_the_stream() {
         assert_eq!(stream.next().await.unwrap().unwrap().text, "a");
         assert_eq!(stream.next().await.unwrap_err().executed, Executed::Yes);
         assert_eq!(stream.next().await, Ok(None));
-        eventually(|| mock.open_connections() == 0).await;
+        eventually("the connections close", async || mock.open_connections() == 0).await;
     }
 }
 
 #[tokio::test]
 async fn finish_reason_ends_the_stream_whatever_follows() {
     let done = Then::Repeat(b"data: [DONE]\n\n".into(), Duration::ZERO);
-    for then in [Then::Close, Then::Hang, keep_alives(), done] {
+    // Concurrently, because two of them wait for a usage report that never comes.
+    join_all([Then::Close, Then::Hang, keep_alives(), done].map(|then| async move {
         let mock = Mock::start([events(token("a") + &finish("stop"), then)]).await;
         let end = end(&whole(&mock).await);
         assert_eq!((end.prompt_tokens, end.completion_tokens), (0, 1));
-    }
+    }))
+    .await;
 }
 
 #[tokio::test]
@@ -115,7 +126,7 @@ async fn reported_usage_or_the_whole_reservation_is_charged() {
     ] {
         let mock = Mock::start([events(body, Then::Close)]).await;
         let upstream = mock.upstream(Protocol::OpenAi);
-        let mut stream = upstream.generate(&params(), &prompt, LONG, forwarding("big")).await.unwrap();
+        let mut stream = upstream.generate(&params(), &prompt, PATIENCE, forwarding("big")).await.unwrap();
         while let Ok(Some(_)) = stream.next().await {}
         let status = upstream.status();
         assert!(tokens.contains(&status.tokens) && status.in_flight == 0, "{status:?}");
@@ -125,8 +136,8 @@ async fn reported_usage_or_the_whole_reservation_is_charged() {
 #[tokio::test]
 async fn dropping_the_stream_closes_its_connection() {
     let mock = Mock::start([events(token("a"), Then::Hang)]).await;
-    drop(start(&mock, LONG, forwarding("big")).await.unwrap());
-    eventually(|| mock.open_connections() == 0).await;
+    drop(start(&mock, PATIENCE, forwarding("big")).await.unwrap());
+    eventually("the connections close", async || mock.open_connections() == 0).await;
 }
 
 fn embedding(input: &str, elements: [&[u8]; 2], parameters: Parameters) -> (InferParams, PayloadBuilder) {
@@ -182,7 +193,7 @@ async fn description_has_generations_and_embeddings() {
     let mock =
         Mock::start([MockResponse::json(200, &json!({"data": [{"id": "org/big", "max_model_len": 99}]}))])
             .await;
-    let (upstream, deadline) = (mock.upstream(Protocol::OpenAi), Instant::now() + LONG);
+    let (upstream, deadline) = (mock.upstream(Protocol::OpenAi), Instant::now() + PATIENCE);
     let model = describe(&upstream, "org/big", deadline).await.unwrap();
     assert_eq!((model.tasks, model.engine.unwrap().text.unwrap().context), (vec![Task::Embed], 99));
     assert_eq!(describe(&upstream, "small", deadline).await.unwrap_err().failure, UpstreamFailure::Missing);

@@ -4,6 +4,7 @@ use crate::{Forwarding, UpstreamReply, mock::upstream};
 use std::fs;
 
 use UpstreamFailure::*;
+use lineside_testing::eventually;
 use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::{
     net::{TcpListener, TcpSocket},
@@ -13,7 +14,7 @@ use tokio::{
 use super::*;
 use crate::{
     breaker::FAILURES_MAX,
-    mock::{Mock, MockState, Then, eventually, serve},
+    mock::{Mock, MockState, Then, serve},
 };
 
 fn silent() -> MockResponse {
@@ -115,7 +116,7 @@ async fn silent_or_dripping_upstream_times_out_without_opening_the_breaker() {
             assert!(matches!(error.failure, Timeout | Unavailable), "{error}");
         }
         assert_eq!((upstream.status().urls_available, upstream.status().problem), (1, None));
-        eventually(|| mock.open_connections() == 0).await;
+        eventually("the connections close", async || mock.open_connections() == 0).await;
     }
 }
 
@@ -166,7 +167,7 @@ async fn only_a_probe_closes_the_breaker() {
     assert_eq!(call(&upstream).await.unwrap_err().failure, Unavailable);
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&upstream).maintain());
-    eventually(|| upstream.status().problem.is_none()).await;
+    eventually("the problem ends", async || upstream.status().problem.is_none()).await;
     call(&upstream).await.unwrap();
     let lines: Vec<_> = mock.requests().into_iter().map(|request| request.line).collect();
     assert_eq!(lines, ["GET /v2", "GET /v2", "POST /v2/models/m/infer"]);
@@ -203,11 +204,11 @@ async fn concurrency_limit_rejects_at_once_and_a_cancelled_call_frees_its_slot()
     let upstream = upstream(UpstreamConfig { concurrency_max: 1, ..mock.config(Protocol::Oip) });
     let (mut tasks, shared) = (JoinSet::new(), Arc::clone(&upstream));
     tasks.spawn(async move { call(&shared).await });
-    eventually(|| mock.requests().len() == 1).await;
+    eventually("the request arrives", async || mock.requests().len() == 1).await;
     assert_eq!((call(&upstream).await.unwrap_err().failure, upstream.capacity()), (Full, 0));
 
     tasks.shutdown().await;
-    eventually(|| mock.open_connections() == 0).await;
+    eventually("the connections close", async || mock.open_connections() == 0).await;
     assert_eq!(upstream.status().outcomes[1], ("cancelled", 1));
     call(&upstream).await.unwrap();
 }
@@ -236,7 +237,7 @@ async fn key_is_read_again_and_never_quoted() {
     fs::write(&file, "\u{feff}sk-first-secret\r\n").unwrap();
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&upstream).maintain());
-    eventually(|| upstream.status().problem.is_none()).await;
+    eventually("the problem ends", async || upstream.status().problem.is_none()).await;
     for _ in 0..2 {
         let error = call(&upstream).await.unwrap_err();
         assert!(!format!("{error:?} {:?}", upstream.status()).contains("sk-"), "{error}");
@@ -246,10 +247,11 @@ async fn key_is_read_again_and_never_quoted() {
 
     fs::write(&file, "second").unwrap();
     let deadline = forwarding("").deadline;
-    while mock.requests().last().unwrap().headers["authorization"] != "Bearer second" {
+    eventually("the new key is sent", async || {
         upstream.probe(deadline).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        mock.requests().last().unwrap().headers["authorization"] == "Bearer second"
+    })
+    .await;
     assert_eq!(upstream.status().problem, None);
 }
 

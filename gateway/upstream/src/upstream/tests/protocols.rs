@@ -84,12 +84,13 @@ async fn timeout_is_shortened_to_what_the_other_lineside_takes() {
     let rejection = json!({ "error": "X-Request-Timeout-Ms must be a whole number from 1 to 2000" });
     let mock = Mock::start([MockResponse::json(400, &rejection), ok()]).await;
     let upstream = mock.upstream(Protocol::Lineside);
-    call(&upstream).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(50);
+    infer(&upstream, Forwarding { deadline, ..forwarding("m") }).await.unwrap();
     call(&upstream).await.unwrap();
     let requests = mock.requests();
     let sent =
         requests.iter().map(|sent| sent.headers["x-request-timeout-ms"].to_str().unwrap().parse().unwrap());
-    assert!(matches!(sent.collect::<Vec<u32>>()[..], [2001..=30_000, 2000, 2000]));
+    assert!(matches!(sent.collect::<Vec<u32>>()[..], [2001..=50_000, 2000, 2000]));
 }
 
 #[tokio::test]
