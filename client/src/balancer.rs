@@ -295,6 +295,12 @@ impl Balancer {
         self.lease_among(&self.entries.load(), wanted, tried, how, now)
     }
 
+    /// Whether a call that any peer can serve could lease another one after these.
+    pub(crate) fn has_untried(&self, tried: &[NodeId], now: Instant) -> bool {
+        let how = How::ByPolicy { with_room: false, heard_since: 0, affinity: None, idle_here: None };
+        self.choose(&self.entries.load(), Wanted::Anything, tried, how, self.micros(now)).is_some()
+    }
+
     fn lease_among(
         &self,
         entries: &[Entry],

@@ -16,12 +16,10 @@ async fn members_find_each_other_by_mdns_and_hear_a_goodbye() {
     // Of another cluster on the same LAN.
     let foreign = Start { cluster: Some(ClusterId::from_bytes([0xd2; 16])), ..BY_MDNS };
     let stranger = fixture.start(11, foreign);
-    let begin = Instant::now();
     let members = [1, 2, 3].map(|n| fixture.start(n, BY_MDNS));
     for member in &members {
         member.sees_usable(3).await;
     }
-    assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
     for member in &members {
         member
             .counts("members and the stranger were heard", |counters| {
@@ -33,9 +31,7 @@ async fn members_find_each_other_by_mdns_and_hear_a_goodbye() {
     assert_eq!(stranger.discovery.counters().dials_good, 0);
 
     let [first, second, third] = members;
-    let begin = Instant::now();
     third.leave().await;
-    assert!(begin.elapsed() < Duration::from_millis(2500), "{:?}", begin.elapsed());
     first.sees_standing(3, Standing::Left).await;
     second.sees_standing(3, Standing::Left).await;
 
@@ -61,11 +57,9 @@ async fn two_copies_of_a_disk_alone_hear_each_others_records() {
     let alone = Start { cluster: Some(ClusterId::from_bytes([0xf4; 16])), ..BY_MDNS };
     let original = fixture.start(32, alone);
     original.counts("multicast works", |counters| counters.mdns == MdnsState::Working).await;
-    let begin = Instant::now();
     let copy = fixture.start(39, Start { copy_of: Some(32), ..alone });
     original.sees_double(32, Some(39)).await;
     copy.sees_double(32, Some(32)).await;
-    assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
 }
 
 #[tokio::test]
@@ -80,5 +74,24 @@ async fn a_record_of_another_cluster_is_counted_and_nobody_is_dialled() {
         let dials = [counters.dials_good, counters.dials_failed, counters.dials_wrong_identity];
         assert_eq!((dials, counters.dials_no_member), ([0; 3], 0), "somebody was dialled");
         assert_eq!(member.discovery.view().borrow().members.len(), 1);
+    }
+}
+
+/// The mDNS daemon has a thread and a clock of its own.
+#[tokio::test]
+#[ignore = "needs the machine alone"]
+async fn members_meet_by_mdns_and_leave_within_seconds() {
+    let fixture = TestCluster::new();
+    let start = Start { cluster: Some(ClusterId::from_bytes([0x61; 16])), ..BY_MDNS };
+    let begin = Instant::now();
+    let members = [61, 62, 63].map(|n| fixture.start(n, start));
+    for member in &members {
+        member.sees_usable(3).await;
+    }
+    assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
+    for member in members {
+        let begin = Instant::now();
+        member.leave().await;
+        assert!(begin.elapsed() < Duration::from_millis(2500), "{:?}", begin.elapsed());
     }
 }

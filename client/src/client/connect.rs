@@ -25,6 +25,7 @@ use tokio::{
 };
 use tracing::{debug, info};
 
+use super::ASK_WITHIN;
 use crate::{AskError, Balancer, Balancing, Budget, Candidate, Pool, Roster, Standing};
 
 /// How often the member list is asked for. Gateways come and go rarely, and their loss is noticed by calls at once.
@@ -32,9 +33,6 @@ const REFRESH_EVERY: Duration = Duration::from_secs(3);
 
 /// Shortest time between two questions for the member list, however many calls fail.
 const REFRESH_PAUSE: Duration = Duration::from_millis(250);
-
-/// Longest wait for a member list.
-pub(super) const MEMBERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// How much earlier each address is tried than the next: on a LAN a living member answers well within it.
 const SEED_HEAD_START: Duration = Duration::from_millis(100);
@@ -200,7 +198,7 @@ impl Shared {
 
     async fn ask_for_members(&self, met: &Met) -> Result<(), AskError> {
         let to = Destination { node: met.identity.node, address: met.address };
-        let until = Instant::now() + MEMBERS_WITHIN;
+        let until = Instant::now() + ASK_WITHIN;
         let list = self.pool.ask_at(to, method::CLUSTER_MEMBERS, &Empty {}, until).await?;
         self.adopt(list);
         Ok(())
@@ -210,7 +208,7 @@ impl Shared {
     pub(super) async fn keep_fresh(self: Arc<Self>) {
         loop {
             let _told_or_time = timeout(REFRESH_EVERY, self.stale.notified()).await;
-            match self.pool.ask(method::CLUSTER_MEMBERS, &Empty {}, MEMBERS_WITHIN).await {
+            match self.pool.ask(method::CLUSTER_MEMBERS, &Empty {}, ASK_WITHIN).await {
                 Ok(list) => self.adopt(list),
                 Err(error) => {
                     debug!(%error, "no member tells the members; asking the first addresses");

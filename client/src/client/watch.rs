@@ -10,7 +10,7 @@ use lineside_mesh::{CallFailure, Destination, Item, Outbound};
 use lineside_wire::{Empty, MembersResult, NodeId, decode_part, method};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, connect::MEMBERS_WITHIN};
+use super::{ASK_WITHIN, Client};
 use crate::{AskError, Lease, Outcome, Wanted};
 
 /// Pause between two rounds in which nobody could be watched.
@@ -61,7 +61,7 @@ impl Watch {
                 self.client.inner.shared.stale.notify_one();
                 return Err(error);
             };
-            match watched.list(&self.client).await {
+            match watched.list(&self.client, &self.tried).await {
                 Ok(list) => {
                     self.tried.clear();
                     self.watched = Some(watched);
@@ -90,14 +90,16 @@ impl Watch {
 
 impl Subscription {
     /// The next list. The first must come soon; later ones come when something changes.
-    async fn list(&mut self, client: &Client) -> Result<MembersResult, AskError> {
+    async fn list(&mut self, client: &Client, tried: &[NodeId]) -> Result<MembersResult, AskError> {
         let Some(lease) = self.lease.take() else {
             return read(self.node, self.lists.next().await);
         };
-        let first = timeout(MEMBERS_WITHIN, self.lists.next()).await;
+        let tried: Vec<_> = tried.iter().copied().chain([self.node]).collect();
+        let within = client.pool().attempt_timeout(&tried, ASK_WITHIN);
+        let first = timeout(within, self.lists.next()).await;
         let list = match first {
             Ok(item) => read(self.node, item),
-            Err(_) => Err(AskError::Late { within: MEMBERS_WITHIN }),
+            Err(_) => Err(AskError::Late { within }),
         };
         let outcome = Outcome::of_question(&list);
         client.pool().balancer().report(lease, outcome, Instant::now().into_std());

@@ -89,7 +89,7 @@ impl<T: Transport> Pool<T> {
                 return Err(error);
             };
             tried.push(lease.node());
-            let until = deadline.min(now + ONE_MEMBER_MAX);
+            let until = now + self.attempt_timeout(&tried, deadline - now);
             let answer = self.ask_at(destination(&lease), method, params, until).await;
             self.report(lease, Outcome::of_question(&answer));
             match answer {
@@ -105,6 +105,15 @@ impl<T: Transport> Pool<T> {
             }
         }
         Err(AskError::Late { within })
+    }
+
+    /// How much of the time `left` the last member in `tried` gets: all of it, unless another could be asked next.
+    pub(crate) fn attempt_timeout(&self, tried: &[NodeId], left: Duration) -> Duration {
+        if self.balancer.has_untried(tried, Instant::now().into_std()) {
+            left.min(ONE_MEMBER_MAX)
+        } else {
+            left
+        }
     }
 
     /// Asks one member. The error of a deadline that passed tells how long was waited.

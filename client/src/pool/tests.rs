@@ -511,6 +511,21 @@ async fn a_question_goes_to_the_next_member_when_one_is_silent() {
     assert!(matches!(answer, Err(AskError::Refused { .. })), "{answer:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_member_gets_all_the_time_that_a_question_has_left() {
+    let slow = Manner::Works(Duration::from_secs(7));
+    for (fixture, is_answered, seconds) in [
+        (Fixture::with([("press", slow)]), true, 7),
+        (Fixture::with([("press", Manner::Silent), ("weld", slow)]), true, 9),
+        (Fixture::with([("press", Manner::Silent)]), false, 10),
+    ] {
+        let start = Instant::now();
+        let answer: Result<InferResult, _> =
+            fixture.pool.ask(method::HEALTH, &(), Duration::from_secs(10)).await;
+        assert_eq!((answer.is_ok(), start.elapsed().as_secs()), (is_answered, seconds), "{answer:?}");
+    }
+}
+
 #[tokio::test]
 async fn the_future_of_a_call_is_small() {
     let fixture = Fixture::with([("press", QUICK)]);

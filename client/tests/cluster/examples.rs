@@ -1,7 +1,9 @@
 //! Every example program runs and says what its page promises.
 
-use std::{path::PathBuf, process::Stdio};
+use std::process::Stdio;
 
+use lineside_mesh::testing::PATIENT_VARIABLE;
+use lineside_testing::PATIENCE;
 use lineside_wire::Role;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -9,20 +11,22 @@ use tokio::{
     time::timeout,
 };
 
-use super::test_cluster::{Member, PATIENCE, TestCluster};
+use super::test_cluster::{Member, TestCluster};
 
-/// Where cargo puts the examples that it builds with the tests.
-fn program(name: &str) -> PathBuf {
+/// A command for one of the examples that cargo builds with the tests.
+fn program(name: &str) -> Command {
     let this = std::env::current_exe().unwrap();
     let profile = this.parent().and_then(|deps| deps.parent()).unwrap();
     let program = profile.join("examples").join(name);
     assert!(program.exists(), "{} is not built: run `cargo test -p lineside-client`", program.display());
-    program
+    let mut command = Command::new(program);
+    command.env(PATIENT_VARIABLE, "1");
+    command
 }
 
 fn command(cluster: &TestCluster, member: &Member, name: &str) -> Command {
     cluster.identity(Role::Client, name);
-    let mut command = Command::new(program(name));
+    let mut command = program(name);
     command.arg(cluster.home.path().join(name)).arg(member.mesh.local_addr().to_string());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command
@@ -63,7 +67,7 @@ async fn the_joining_example_needs_its_token_once() {
     let press = cluster.holder("press");
     let token = cluster.token(Role::Client, &[&press]).to_string();
     for _ in 0..2 {
-        let mut joining = Command::new(program("join"));
+        let mut joining = program("join");
         joining.arg(&token).arg(cluster.home.path().join("camera")).kill_on_drop(true);
         let output = timeout(PATIENCE, joining.output()).await.expect("the example ends").unwrap();
         let said = String::from_utf8(output.stdout).unwrap();

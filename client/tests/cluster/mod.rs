@@ -9,10 +9,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::{StreamExt, future::join_all};
 use lineside_client::{AskError, CallError, Client, ConnectError};
 use lineside_mesh::Cancelled;
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{MembersResult, NodeId, Role};
 use tokio::time::timeout;
 
-use test_cluster::{PATIENCE, TestCluster};
+use test_cluster::TestCluster;
 
 #[tokio::test]
 async fn a_program_adds_two_numbers_on_the_line() {
@@ -23,7 +24,7 @@ async fn a_program_adds_two_numbers_on_the_line() {
         .infer("add")
         .input("a", &[2], &[1.0_f32, 2.0])
         .input("b", &[2], &[10.0_f32, 20.0])
-        .deadline(Duration::from_secs(5))
+        .deadline(PATIENCE)
         .parameter("mark", "part 17")
         .send()
         .await
@@ -64,9 +65,9 @@ async fn large_inputs_go_and_come_whole() {
     assert!(answers.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_go_through_the_gateways_where_there_are_some() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.node("press");
     let gate = cluster.gateway("gate");
     let port = cluster.gateway("port");
@@ -79,9 +80,9 @@ async fn calls_go_through_the_gateways_where_there_are_some() {
     assert_eq!(share, [(gate.identity.node(), 5), (port.identity.node(), 5)].into());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_outlives_the_member_that_it_came_by() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let gate = cluster.gateway("gate");
     let port = cluster.gateway("port");
     let client = cluster.client(&[&gate, &port]).await;
@@ -94,9 +95,9 @@ async fn a_client_outlives_the_member_that_it_came_by() {
     assert!(client.health().await.unwrap().ready);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_questions_and_watches_outlive_the_last_gateway() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let gate = cluster.gateway("gate");
     let press = cluster.node("press");
     let client = cluster.client(&[&gate]).await;
@@ -120,7 +121,7 @@ async fn a_dropped_call_is_cancelled_where_it_waits() {
     let cluster = TestCluster::new();
     let press = cluster.gateway("press");
     let client = cluster.client(&[&press]).await;
-    let mut call = Box::pin(client.infer("slow").deadline(Duration::from_secs(60)).send());
+    let mut call = Box::pin(client.infer("slow").deadline(3 * PATIENCE).send());
     let flag: Cancelled = tokio::select! {
         answer = &mut call => panic!("{answer:?}"),
         held = press.work.held(1) => {
@@ -135,14 +136,15 @@ async fn a_dropped_call_is_cancelled_where_it_waits() {
     assert!(client.statistics().values().all(|peer| peer.in_flight == 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_ends_a_call_that_nobody_answers() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.gateway("press");
     let client = cluster.client(&[&press]).await;
-    // The call has to be sent within this time, too.
+    let started = tokio::time::Instant::now();
     let error = client.infer("slow").deadline(Duration::from_secs(2)).send().await.unwrap_err();
     assert!(matches!(error, CallError::Late { attempts: 1, .. }), "{error:?}");
+    assert!((2_000..2_100).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
     let held = press.work.held(1).await;
     let left = held[0].context.timeout_us.unwrap();
     assert!(left <= 2_000_000, "the node was told {left} us");
@@ -188,9 +190,9 @@ async fn members_models_pings_and_notes_reach_the_cluster() {
     assert_eq!(logs, ["shift 2 begins"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_notification_arrives_once_and_is_not_answered_even_when_nobody_knows_what_it_is() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.node("press");
     let client = cluster.client(&[&press]).await;
     client.notify("no.such.method", &"?").await.unwrap();
@@ -233,9 +235,9 @@ async fn a_watch_tells_the_members_at_once_and_at_each_change() {
     press.work.watched_by(0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_moves_on_when_the_member_that_tells_is_lost() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let gate = cluster.gateway("gate");
     let port = cluster.gateway("port");
     let client = cluster.client(&[&gate, &port]).await;
@@ -255,20 +257,13 @@ async fn a_watch_moves_on_when_the_member_that_tells_is_lost() {
     let silence = timeout(PATIENCE, lists.next()).await.expect("the silence is told").unwrap();
     assert!(matches!(silence, Err(AskError::Broken { .. } | AskError::NoMember)), "{silence:?}");
     let again = cluster.gateway_at(&name, address).await;
-    let found = async {
-        loop {
-            if let Ok(list) = lists.next().await.unwrap() {
-                break list;
-            }
-        }
-    };
-    let list = timeout(PATIENCE, found).await.expect("the watch goes on");
+    let list = eventually("the watch goes on", async || lists.next().await.unwrap().ok()).await;
     assert_eq!(list.answered_by, again.identity.node());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_address_delays_the_others_only_a_little_and_an_unknown_name_not_at_all() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.node("press");
     let dead: Vec<_> = (0..8).map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let mut addresses = vec!["no.such.host.invalid:7443".to_owned()];
@@ -281,18 +276,20 @@ async fn a_dead_address_delays_the_others_only_a_little_and_an_unknown_name_not_
     assert_eq!(client.roster().rows().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_members_connecting_says_whom_it_tried() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let identity = cluster.identity(Role::Client, "program");
-    let error = Client::connect(Arc::clone(&identity), ["127.0.0.1:9"]).await.unwrap_err();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    let error = Client::connect(Arc::clone(&identity), [address]).await.unwrap_err();
     assert!(matches!(&error, ConnectError::NoMember { tries, .. } if tries.len() == 1), "{error}");
-    assert!(error.to_string().contains("127.0.0.1:9"), "{error}");
+    assert!(error.to_string().contains(&address.to_string()), "{error}");
     let error = Client::connect(Arc::clone(&identity), ["nowhere"]).await.unwrap_err();
     assert!(error.to_string().contains("host:port"), "{error}");
     let error = Client::connect(identity, [""; 0]).await.unwrap_err();
     assert!(matches!(error, ConnectError::NoAddress));
-    let error = Client::connect(cluster.home.path().join("nothing"), ["127.0.0.1:9"]).await.unwrap_err();
+    let error = Client::connect(cluster.home.path().join("nothing"), [address]).await.unwrap_err();
     assert!(matches!(error, ConnectError::Identity(_)), "{error}");
 }
 
@@ -318,12 +315,7 @@ async fn clients_that_are_dropped_leave_no_task_behind() {
         client.ping(press.identity.node()).await.unwrap();
         drop((watch, client));
     }
-    let gone = async {
-        while before < tasks() {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, gone).await.unwrap_or_else(|_| panic!("{before} tasks, then {}", tasks()));
+    eventually("their tasks end", async || tasks() <= before).await;
 }
 
 #[tokio::test]
@@ -334,4 +326,19 @@ async fn a_client_that_is_dropped_leaves_no_connection_behind() {
     let program = client.node();
     drop(client);
     press.work.loses(program).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_list_may_take_as_long_as_any_other_question() {
+    let cluster = TestCluster::on_paused_clock();
+    let press = cluster.node("press");
+    *press.work.list_delay.lock().unwrap() = Duration::from_secs(4);
+    let client = cluster.client(&[&press]).await;
+    Box::pin(client.watch_members()).next().await.unwrap().unwrap();
+
+    *press.work.list_delay.lock().unwrap() = Duration::from_secs(6);
+    let late = Box::pin(client.watch_members()).next().await.unwrap();
+    assert!(matches!(late, Err(AskError::Late { .. })), "{late:?}");
+    let late = Client::connect(cluster.identity(Role::Client, "late"), [press.address]).await;
+    assert!(matches!(late, Err(ConnectError::Members { error: AskError::Late { .. }, .. })), "{late:?}");
 }

@@ -6,7 +6,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU32, Ordering::SeqCst},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use futures_util::future::BoxFuture;
@@ -17,8 +17,9 @@ use lineside_certs::{
 use lineside_client::{Client, Element as _};
 use lineside_mesh::{
     Enrolment, Incoming, Mesh, MeshConfig, Responder, Served, Service,
-    testing::{Seen, TestPresence},
+    testing::{Seen, TestPresence, set_patient, step_clock},
 };
+use lineside_testing::eventually;
 use lineside_wire::{
     ClusterId, Empty, Enrolled, Fault, FaultCode, Health, InferParams, InferResult, JoinParams, LoadReport,
     MemberRow, MemberState, MembersResult, ModelInfo, ModelState, ModelVersion, ModelsResult, NodeId,
@@ -26,12 +27,7 @@ use lineside_wire::{
     TrustStamp, decode_part, join_tensors, method, split_tensors, testing, wall_clock,
 };
 use tempfile::TempDir;
-use tokio::{
-    sync::{Notify, watch},
-    time::timeout,
-};
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+use tokio::{sync::watch, task::JoinSet, time::sleep};
 
 /// A cluster's authority, its members and who knows whom.
 pub(crate) struct TestCluster {
@@ -39,6 +35,7 @@ pub(crate) struct TestCluster {
     authority: Arc<Authority>,
     /// What every member answers to `cluster.members`.
     list: watch::Sender<Vec<MemberRow>>,
+    _clock: JoinSet<()>,
 }
 
 impl TestCluster {
@@ -46,19 +43,26 @@ impl TestCluster {
         Self::with_lifetimes(Lifetimes::default())
     }
 
+    /// A cluster with the production timeouts, for a test whose clock is paused.
+    pub(crate) fn on_paused_clock() -> Self {
+        let cluster = Self { _clock: step_clock(), ..Self::new() };
+        set_patient(false);
+        cluster
+    }
+
     /// A floor whose certificates live so long.
     pub(crate) fn with_lifetimes(lifetimes: Lifetimes) -> Self {
+        set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         let authority = Arc::new(authority.with_lifetimes(lifetimes));
-        Self { home, authority, list: watch::Sender::default() }
+        Self { home, authority, list: watch::Sender::default(), _clock: JoinSet::new() }
     }
 
     /// The same floor, whose further certificates live as long as usual. It has no members yet.
     pub(crate) fn with_usual_lifetimes(self) -> Self {
-        let Self { home, authority, list } = self;
-        let authority = Arc::into_inner(authority).expect("there is no member yet");
-        Self { home, authority: Arc::new(authority.with_lifetimes(Lifetimes::default())), list }
+        let authority = Arc::into_inner(self.authority).expect("there is no member yet");
+        Self { authority: Arc::new(authority.with_lifetimes(Lifetimes::default())), ..self }
     }
 
     /// A node with the authority's key, which lets others join.
@@ -137,8 +141,17 @@ impl TestCluster {
     }
 
     pub(crate) fn identity(&self, role: Role, name: &str) -> Arc<Identity> {
+        self.identity_issued_at(role, name, wall_clock())
+    }
+
+    /// A client's identity that is due for renewal, and far from its end.
+    pub(crate) fn due_identity(&self, name: &str) -> Arc<Identity> {
+        self.identity_issued_at(Role::Client, name, wall_clock() - Lifetimes::default().client * 3 / 5)
+    }
+
+    fn identity_issued_at(&self, role: Role, name: &str, now: SystemTime) -> Arc<Identity> {
         let directory = self.home.path().join(name);
-        let issued = self.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
+        let issued = self.authority.issue(&Subject::new(role, name), now).unwrap();
         Identity::store(&directory, &issued).unwrap();
         Arc::new(Identity::load(&directory).unwrap())
     }
@@ -156,12 +169,7 @@ impl TestCluster {
         let identity = Arc::new(Identity::load(&self.home.path().join(name)).unwrap());
         self.list.send_modify(|list| list.retain(|row| row.node != identity.node()));
         // The last tasks of the old one may still hold its socket.
-        let free = async {
-            while std::net::UdpSocket::bind(address).is_err() {
-                tokio::task::yield_now().await;
-            }
-        };
-        timeout(PATIENCE, free).await.expect("the address becomes free");
+        eventually("the address becomes free", async || std::net::UdpSocket::bind(address).is_ok()).await;
         self.start(identity, address)
     }
 
@@ -179,7 +187,7 @@ impl TestCluster {
             held: Mutex::default(),
             lost: Mutex::default(),
             watchers: AtomicU32::new(0),
-            changed: Notify::new(),
+            list_delay: Mutex::default(),
             credentials: credentials.clone(),
             authority: Arc::clone(&self.authority),
             false_trust: Mutex::default(),
@@ -291,7 +299,8 @@ pub(crate) struct Work {
     pub(crate) held: Mutex<Vec<Incoming>>,
     lost: Mutex<Vec<NodeId>>,
     watchers: AtomicU32,
-    changed: Notify,
+    /// How long each member list takes.
+    pub(crate) list_delay: Mutex<Duration>,
     credentials: Credentials,
     authority: Arc<Authority>,
     /// What it says when it is asked for its trust list, in the place of the true one.
@@ -305,7 +314,6 @@ struct Watcher(Arc<Work>);
 impl Watcher {
     fn begin(work: &Arc<Work>) -> Self {
         work.watchers.fetch_add(1, SeqCst);
-        work.changed.notify_waiters();
         Self(Arc::clone(work))
     }
 
@@ -313,6 +321,7 @@ impl Watcher {
     async fn run(self, mut reply: Responder) {
         let mut list = self.0.list.subscribe();
         loop {
+            self.0.delay_list().await;
             list.mark_unchanged();
             let members = self.0.members();
             reply.item(&members, PayloadBuilder::new()).await.unwrap();
@@ -324,80 +333,39 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.0.watchers.fetch_sub(1, SeqCst);
-        self.0.changed.notify_waiters();
     }
 }
 
 impl Work {
     /// Waits until this many calls are held, and gives them.
     pub(crate) async fn held(&self, count: usize) -> Vec<Incoming> {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                {
-                    let mut held = self.held.lock().unwrap();
-                    if count <= held.len() {
-                        return std::mem::take(&mut *held);
-                    }
-                }
-                changed.await;
-            }
-        };
-        timeout(PATIENCE, wait).await.expect("the calls arrive")
+        eventually("the calls arrive", async || count <= self.held.lock().unwrap().len()).await;
+        std::mem::take(&mut *self.held.lock().unwrap())
     }
 
     fn seen(&self, seen: &Seen) {
         if let Seen::Lost(node) = seen {
             self.lost.lock().unwrap().push(*node);
-            self.changed.notify_waiters();
         }
     }
 
     /// Waits until the last connection with this peer is gone.
     pub(crate) async fn loses(&self, node: NodeId) {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                if self.lost.lock().unwrap().contains(&node) {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        timeout(PATIENCE, wait).await.expect("the peer goes");
+        eventually("the peer goes", async || self.lost.lock().unwrap().contains(&node)).await;
     }
 
     /// Waits until this many callers watch the members here.
     pub(crate) async fn watched_by(&self, count: u32) {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                if self.watchers.load(SeqCst) == count {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        timeout(PATIENCE, wait).await.expect("the watchers come and go");
+        eventually("the watchers come and go", async || self.watchers() == count).await;
     }
 
     /// Waits until it was asked for its trust list this often.
     pub(crate) async fn trust_asked(&self, count: u32) {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                if count <= self.trust_asked.load(SeqCst) {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        timeout(PATIENCE, wait).await.expect("its trust list is asked for");
+        eventually("its trust list is asked for", async || count <= self.trust_asked.load(SeqCst)).await;
     }
 
     fn trust(&self) -> Option<SignedTrust> {
         self.trust_asked.fetch_add(1, SeqCst);
-        self.changed.notify_waiters();
         let lie = self.false_trust.lock().unwrap().clone();
         lie.or_else(|| self.credentials.identity().trust().signed().cloned())
     }
@@ -414,6 +382,11 @@ impl Work {
 
     pub(crate) fn watchers(&self) -> u32 {
         self.watchers.load(SeqCst)
+    }
+
+    async fn delay_list(&self) {
+        let delay = *self.list_delay.lock().unwrap();
+        sleep(delay).await;
     }
 
     fn members(&self) -> MembersResult {
@@ -466,13 +439,16 @@ impl Work {
                 let params: InferParams = decode_part(&call.params).unwrap();
                 if params.model.as_str() == "slow" {
                     self.held.lock().unwrap().push(call);
-                    self.changed.notify_waiters();
                 } else {
                     self.add(call);
                 }
             }
             method::CLUSTER_MEMBERS => {
-                call.reply.answer(&self.members(), None, PayloadBuilder::new());
+                let work = Arc::clone(self);
+                return Served::Later(Box::pin(async move {
+                    work.delay_list().await;
+                    call.reply.answer(&work.members(), None, PayloadBuilder::new());
+                }));
             }
             method::CLUSTER_WATCH => {
                 return Served::Later(Box::pin(Watcher::begin(self).run(call.reply)));

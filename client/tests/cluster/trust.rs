@@ -2,12 +2,14 @@
 
 use std::{fs, future::IntoFuture as _, path::Path, sync::Arc, time::Duration};
 
+use futures_util::future::try_join_all;
 use lineside_certs::{Identity, Lifetimes};
-use lineside_client::{Client, ConnectError, EnrolFailure, JoinFailure, TokenFate};
+use lineside_client::{Client, ClientIdentity, ConnectError, EnrolFailure, JoinFailure, TokenFate};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{NodeId, Role, TrustStamp, wall_clock};
 use tokio::time::{Instant, timeout};
 
-use super::test_cluster::{PATIENCE, TestCluster};
+use super::test_cluster::TestCluster;
 
 /// So short that half of it can be waited for.
 const SHORT: Duration = Duration::from_secs(8);
@@ -18,43 +20,18 @@ fn short_lived_clients() -> Lifetimes {
 
 async fn adds(client: &Client) -> NodeId {
     let call = client.infer("add").input("a", &[1], &[1.0_f32]).input("b", &[1], &[2.0_f32]);
-    let answer = call.deadline(Duration::from_secs(5)).send().await.unwrap();
+    let answer = call.deadline(PATIENCE).send().await.unwrap();
     assert_eq!(answer.output("sum").unwrap().to_vec::<f32>().unwrap(), [3.0]);
     answer.node
 }
 
 /// Waits until the client goes by another identity or trust list that is as wanted.
 async fn becomes(client: &Client, wanted: impl Fn(&Identity) -> bool) -> Arc<Identity> {
-    let mut changes = client.credentials().changes();
-    let wait = async {
-        loop {
-            changes.mark_unchanged();
-            let identity = client.credentials().identity();
-            if wanted(&identity) {
-                return identity;
-            }
-            changes.changed().await.unwrap();
-        }
-    };
-    timeout(PATIENCE, wait).await.expect("the identity changes")
-}
-
-/// Waits for what another thread of this process does to files.
-async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let wait = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what}"));
-}
-
-fn silent_address() -> String {
-    // Given back: the system says that nobody is there, or says nothing.
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let address = socket.local_addr().unwrap().to_string();
-    drop(socket);
-    address
+    eventually("the identity changes", async || {
+        let identity = client.credentials().identity();
+        wanted(&identity).then_some(identity)
+    })
+    .await
 }
 
 #[tokio::test]
@@ -101,12 +78,13 @@ async fn a_token_that_was_used_is_refused_and_the_text_says_what_to_do() {
     assert!(matches!(failure, JoinFailure::Enrol(EnrolFailure::Refused { .. })), "{failure}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn addresses_that_lead_nowhere_cost_the_token_nothing() {
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.holder("press");
     let weld = cluster.node("weld");
-    let dead = silent_address();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let dead = silent.local_addr().unwrap().to_string();
     let weld = weld.address.to_string();
     let token = cluster.token(Role::Client, &[&press]);
     let nobody = token.clone().at(vec!["no.such.host.invalid:7443".to_owned(), weld.clone()]);
@@ -122,11 +100,11 @@ async fn addresses_that_lead_nowhere_cost_the_token_nothing() {
     adds(&client).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_is_told_when_to_come_again_waits_for_its_turn() {
     // Longer than anybody is waited for who does not answer.
     const TURN: Duration = Duration::from_secs(31);
-    let cluster = TestCluster::new();
+    let cluster = TestCluster::on_paused_clock();
     let press = cluster.holder_after("press", Some(TURN));
     let begun = Instant::now();
     let client = Client::join(cluster.token(Role::Client, &[&press])).await.unwrap();
@@ -183,16 +161,11 @@ async fn a_client_learns_of_a_revoked_node_and_stops_calling_it() {
         assert_eq!(adds(&client).await, press.identity.node());
     }
     // Between two dials it only says that it is too early.
-    let refused = async {
-        loop {
-            let error = client.ping(weld.identity.node()).await.unwrap_err().to_string();
-            if error.contains("revoked") {
-                return error;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let error = timeout(PATIENCE, refused).await.expect("the reason is told");
+    let error = eventually("the reason is told", async || {
+        let error = client.ping(weld.identity.node()).await.unwrap_err().to_string();
+        if error.contains("revoked") { Ok(error) } else { Err(error) }
+    })
+    .await;
     assert!(error.contains("is not accepted here"), "{error}");
 }
 
@@ -236,15 +209,15 @@ async fn a_client_that_was_revoked_hears_so_in_one_sentence() {
 
 #[tokio::test]
 async fn a_client_renews_its_certificate_and_its_directory() {
-    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let cluster = TestCluster::new();
     let press = cluster.holder("press");
-    let first = cluster.identity(Role::Client, "program");
+    let first = cluster.due_identity("program");
     let directory = cluster.home.path().join("program");
     let client = Client::connect(&directory, [press.address]).await.unwrap();
     let renewed = renewed(&client, &first).await;
     adds(&client).await;
     let kept = || Identity::load(&directory).unwrap().holder().serial.clone();
-    eventually("the renewed identity is kept", || kept() == renewed.holder().serial).await;
+    eventually("the renewed identity is kept", async || kept() == renewed.holder().serial).await;
     // The one that is kept is good for the next start.
     client.close().await;
     let again = Client::connect(&directory, [press.address]).await.unwrap();
@@ -253,23 +226,27 @@ async fn a_client_renews_its_certificate_and_its_directory() {
 
 #[tokio::test]
 async fn sixteen_programs_with_one_identity_renew_it_a_few_times_and_all_go_on() {
-    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let cluster = TestCluster::new();
     let press = cluster.holder("press");
-    let first = cluster.identity(Role::Client, "program");
+    let first = cluster.due_identity("program");
     let directory = cluster.home.path().join("program");
-    let mut clients = Vec::new();
-    for _ in 0..16 {
-        clients.push(Client::connect(&directory, [press.address]).await.unwrap());
-    }
-    for client in &clients {
-        renewed(client, &first).await;
-        adds(client).await;
-    }
-    // The first of them renews; who was on its way at the same moment does, too; the others take what is kept.
-    let made = cluster.certificates_of(first.node());
-    assert!((2..=9).contains(&made), "{made} certificates for 16 programs");
+    let mut early: Vec<_> = (0..16).map(|_| ClientIdentity::in_directory(&directory).unwrap()).collect();
+    let late = early.split_off(4);
     let kept = || Identity::load(&directory).map(|kept| kept.not_after());
-    eventually("a renewed identity is kept", || kept().is_ok_and(|ends| first.not_after() < ends)).await;
+    let mut clients = Vec::new();
+    for wave in [early, late] {
+        let connecting = wave.into_iter().map(|identity| Client::connect(identity, [press.address]));
+        clients.extend(try_join_all(connecting).await.unwrap());
+        for client in &clients {
+            renewed(client, &first).await;
+            adds(client).await;
+        }
+        eventually("a renewed identity is kept", async || kept().is_ok_and(|ends| first.not_after() < ends))
+            .await;
+    }
+    // Each of the first four may renew; the others take what is kept.
+    let made = cluster.certificates_of(first.node());
+    assert!((2..=5).contains(&made), "{made} certificates for 16 programs");
 }
 
 #[tokio::test]
@@ -314,7 +291,7 @@ async fn a_join_that_is_given_up_leaves_nothing_behind_and_the_token_is_as_good_
     let directory = cluster.home.path().join("camera");
     let join = Client::join(nobody).keep_in(&directory).into_future();
     timeout(Duration::from_millis(100), join).await.expect_err("nobody answers");
-    eventually("its tasks end", || tasks() <= before).await;
+    eventually("its tasks end", async || tasks() <= before).await;
     adds(&Client::join(token).keep_in(&directory).await.unwrap()).await;
 }
 
@@ -342,13 +319,13 @@ async fn a_rotation_of_the_authority_reaches_a_client_and_its_directory_and_no_c
     };
     assert_eq!((renewed.trust().issuing(), renewed.node()), (2, first.node()));
     let generation = || Identity::load(&directory).unwrap().holder().generation;
-    eventually("the renewed identity is kept", || generation() == 2).await;
+    eventually("the renewed identity is kept", async || generation() == 2).await;
 
     cluster.finish_rotation(&[&press, &weld]);
     let number = press.credentials.identity().trust().stamp().number;
     becomes(&client, |identity| identity.trust().stamp().number == number).await;
     let kept = || Identity::load(&directory).unwrap().trust().stamp().number;
-    eventually("the trust list is kept", || kept() == number).await;
+    eventually("the trust list is kept", async || kept() == number).await;
     adds(&client).await;
     client.close().await;
     let again = Client::connect(&directory, [weld.address]).await.unwrap();
@@ -357,26 +334,25 @@ async fn a_rotation_of_the_authority_reaches_a_client_and_its_directory_and_no_c
 
 #[tokio::test]
 async fn a_client_of_two_files_renews_both() {
-    let cluster = TestCluster::with_lifetimes(short_lived_clients());
+    let cluster = TestCluster::new();
     let press = cluster.holder("press");
-    let first = cluster.identity(Role::Client, "program");
+    let first = cluster.due_identity("program");
     let (certificate, key) = pair(&cluster.home.path().join("program"), cluster.home.path());
     let client = Client::connect((&certificate, &key), [press.address]).await.unwrap();
     let renewed = renewed(&client, &first).await;
     let serial = || Identity::load_pair(&certificate, &key).map(|kept| kept.holder().serial.clone()).ok();
-    eventually("the renewed pair is kept", || serial().as_ref() == Some(&renewed.holder().serial)).await;
+    eventually("the renewed pair is kept", async || serial().as_ref() == Some(&renewed.holder().serial))
+        .await;
     adds(&client).await;
 }
 
 #[tokio::test]
 async fn without_the_authority_a_client_goes_on_and_is_renewed_when_it_is_back() {
-    let cluster = TestCluster::with_lifetimes(Lifetimes { client: SHORT * 2, ..Lifetimes::default() });
+    let cluster = TestCluster::new();
     let press = cluster.node("press");
-    let first = cluster.identity(Role::Client, "program");
+    let first = cluster.due_identity("program");
     let client = Client::connect(Arc::clone(&first), [press.address]).await.unwrap();
-    // Until after the first try, which finds nobody.
-    let half = first.not_before() + first.not_after().duration_since(first.not_before()).unwrap() / 2;
-    eventually("half of its time goes by", || half < wall_clock()).await;
+    // The first try is due at once, and finds nobody.
     adds(&client).await;
     assert_eq!(client.credentials().identity().holder().serial, first.holder().serial);
     let _back = cluster.holder("weld");
@@ -394,7 +370,7 @@ async fn a_program_that_was_off_until_its_certificate_ended_gets_another_and_kee
     let weld = cluster.node("weld");
     let press = cluster.holder("press");
     let directory = cluster.home.path().join("program");
-    eventually("its time is over", || first.expires_in(wall_clock()).is_none()).await;
+    eventually("its time is over", async || first.expires_in(wall_clock()).is_none()).await;
 
     // Without anybody who has the authority's key it is told what is wrong.
     let error = Client::connect(&directory, [weld.address]).await.unwrap_err();
@@ -413,7 +389,7 @@ async fn a_program_that_was_revoked_while_it_was_off_hears_that_and_gets_nothing
     let press = cluster.holder("press");
     let identity = cluster.identity(Role::Client, "program");
     cluster.revoke(identity.node(), &[&press]);
-    eventually("its time is over", || identity.expires_in(wall_clock()).is_none()).await;
+    eventually("its time is over", async || identity.expires_in(wall_clock()).is_none()).await;
     let error = Client::connect(identity, [press.address]).await.unwrap_err();
     assert!(matches!(error, ConnectError::Identity(_)) && error.to_string().contains("revoked"), "{error}");
 }

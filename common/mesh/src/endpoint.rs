@@ -131,28 +131,30 @@ pub(crate) fn client(
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv6Addr, UdpSocket};
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
     use super::*;
 
-    #[test]
-    fn whoever_only_dials_reaches_both_families() {
+    fn assert_dialling_socket_reaches(ip: IpAddr) {
         let (address, socket) = dialling_socket();
-        let socket = socket.expect("a socket");
-        let reaches = |peer: UdpSocket, to: SocketAddr| {
-            socket.send_to(b"hello", to).expect("sent");
-            assert_eq!(peer.recv(&mut [0; 8]).expect("received"), 5);
-        };
-        let v4 = UdpSocket::bind("127.0.0.1:0").expect("loopback");
-        let port = v4.local_addr().expect("bound").port();
-        if address.is_ipv4() {
-            return reaches(v4, ([127, 0, 0, 1], port).into());
+        let peer = UdpSocket::bind((ip, 0)).expect("loopback");
+        let mut to = peer.local_addr().expect("bound");
+        if let (IpAddr::V4(ip), true) = (ip, address.is_ipv6()) {
+            to.set_ip(ip.to_ipv6_mapped().into());
         }
-        reaches(v4, ([0, 0, 0, 0, 0, 0xffff, 0x7f00, 1], port).into());
-        // A system may know IPv6 and have no such address.
-        if let Ok(v6) = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)) {
-            let to = v6.local_addr().expect("bound");
-            reaches(v6, to);
-        }
+        socket.expect("a socket").send_to(b"hello", to).expect("sent");
+        assert_eq!(peer.recv(&mut [0; 8]).expect("received"), 5);
+    }
+
+    #[test]
+    fn a_dialling_socket_reaches_ipv4() {
+        assert_dialling_socket_reaches(Ipv4Addr::LOCALHOST.into());
+    }
+
+    /// Many containers have no IPv6 address, not even on loopback.
+    #[test]
+    #[ignore = "needs the network"]
+    fn a_dialling_socket_reaches_ipv6() {
+        assert_dialling_socket_reaches(Ipv6Addr::LOCALHOST.into());
     }
 }

@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_timer_fires_at_its_last_deadline_wherever_it_was_before() {
         let after = |ms| Runtime.now() + Duration::from_millis(ms);
         let mut timer = Runtime.new_timer(after(3_600_000));

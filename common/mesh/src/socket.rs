@@ -153,13 +153,12 @@ impl UdpPoller for WritePoller {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::poll_fn, task::Waker, time::Duration};
+    use std::{future::poll_fn, task::Waker};
 
+    use lineside_testing::PATIENCE;
     use tokio::time::timeout;
 
     use super::*;
-
-    const PATIENCE: Duration = Duration::from_secs(20);
 
     fn bound() -> Arc<Socket> {
         Arc::new(Socket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap())

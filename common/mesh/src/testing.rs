@@ -5,6 +5,7 @@ use std::{cell::Cell, env, net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use lineside_certs::{Identity, PeerIdentity};
 use lineside_wire::{ClusterId, Greeting, MemberState, NodeId, PROTOCOL_VERSION};
+use tokio::{task::JoinSet, time::sleep};
 
 use crate::{Presence, Timing};
 
@@ -28,6 +29,21 @@ thread_local! {
 /// Each test has a thread of its own, so a test about timeouts can run beside patient ones.
 pub fn set_patient(is_patient: bool) {
     IS_PATIENT.set(is_patient);
+}
+
+/// Makes tokio's paused clock advance a millisecond at a time, until the result is dropped.
+///
+/// The runtime polls its sockets between two steps, so the clock cannot jump to a timeout past a packet on loopback.
+/// All peers must run on this runtime: the clock does not wait for other threads.
+#[must_use]
+pub fn step_clock() -> JoinSet<()> {
+    let mut task = JoinSet::new();
+    task.spawn(async {
+        loop {
+            sleep(Duration::from_millis(1)).await;
+        }
+    });
+    task
 }
 
 pub(crate) fn is_patient() -> bool {

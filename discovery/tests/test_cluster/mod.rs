@@ -5,7 +5,6 @@ use std::{
     net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,14 +12,12 @@ use lineside_discovery::{
     BoxFuture, Carrier, ClusterView, Discovery, DiscoveryConfig, DiscoveryError, GreetError, MdnsConfig,
     Pace, Standing,
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{ClusterId, LoadReport, MemberState, NodeId, testing::member};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
-
-/// Far more than any state needs, so that a slow machine is not taken for a fault.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn node(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -253,24 +250,17 @@ impl Member {
         what: &str,
         state: impl Fn(&lineside_discovery::Counters) -> bool,
     ) -> lineside_discovery::Counters {
-        let end = tokio::time::Instant::now() + PATIENCE;
-        loop {
-            // No state announces itself here, so the wait is a short look every now and then.
+        eventually(what, async || {
             let counters = self.discovery.counters();
-            if state(&counters) {
-                return counters;
-            }
-            assert!(
-                tokio::time::Instant::now() < end,
-                "machine {}: not in time: {what}; {counters:#?}",
-                self.n
-            );
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            if state(&counters) { Ok(counters) } else { Err(format!("machine {}: {counters:#?}", self.n)) }
+        })
+        .await
     }
 
     pub(crate) async fn leave(self) {
         self.discovery.leave().await;
+        // After a freeze, `leave` may time out before the last packet is sent.
+        eventually("the gossip thread ends", async || self.discovery.view().has_changed().is_err()).await;
         self.network.unplug(address(self.n));
     }
 

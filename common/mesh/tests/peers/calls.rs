@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::join_all};
 use lineside_mesh::{CallFailure, Destination, MeshConfig, Outbound, testing::Seen};
+use lineside_testing::PATIENCE;
 use lineside_wire::{CallContext, Empty, FaultCode, Role, method};
 use tokio::{task::unconstrained, time::timeout};
 
-use super::test_cluster::{Member, PATIENCE, POISON, TestCluster, hold, infer, ping};
+use super::test_cluster::{Member, POISON, TestCluster, hold, infer, ping};
 
 #[tokio::test]
 async fn what_is_too_long_for_a_frame_fails_alone() {

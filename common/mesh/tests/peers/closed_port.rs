@@ -6,11 +6,12 @@ use std::{
 };
 
 use lineside_mesh::{CallFailure, Destination, DialError, MeshConfig, Timing, testing::Seen};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Empty, PayloadBuilder, Role};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{net::UdpSocket, task::JoinSet, time::timeout};
 
-use super::test_cluster::{Member, PATIENCE, TestCluster, hold, infer, ping};
+use super::test_cluster::{Member, TestCluster, hold, infer, ping};
 
 /// A gateway's shard that would not send a keep-alive, or give a peer up, while a test runs.
 fn gateway(cluster: &TestCluster) -> Member {
@@ -112,10 +113,10 @@ async fn a_call_that_was_acknowledged_is_lost_when_the_port_closes() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn forged_reports_about_every_packet_end_no_call() {
-    let Ok(forger) = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)) else {
-        return assert!(std::env::var_os("CI").is_none(), "a raw socket needs root");
-    };
+    let forger =
+        Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).expect("a raw socket needs root");
     let cluster = TestCluster::new();
     let (gateway, press) = (gateway(&cluster), press(&cluster));
     let forge = move |from: SocketAddr, to, packet: &[u8]| {
@@ -126,9 +127,7 @@ async fn forged_reports_about_every_packet_end_no_call() {
     let responds = async {
         press.held.until_one().await;
         // The only ping that the test does not send is that which follows a report.
-        while press.held.pings.load(SeqCst) == 0 {
-            tokio::task::yield_now().await;
-        }
+        eventually("a report arrives", async || 0 < press.held.pings.load(SeqCst)).await;
         for _ in 0..100 {
             gateway.mesh.call(to, infer(10)).await.unwrap();
         }

@@ -3,11 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{Identity, Refusal, Subject};
-use lineside_mesh::{CallFailure, DialError, MTU_MAX, MeshConfig, testing::Seen};
+use lineside_mesh::{
+    CallFailure, DialError, MTU_MAX, MeshConfig,
+    testing::{Seen, step_clock},
+};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Role, wall_clock};
 use tokio::time::timeout;
 
-use super::test_cluster::{Member, PATIENCE, TestCluster, ping};
+use super::test_cluster::{Member, TestCluster, ping};
 
 #[tokio::test]
 async fn another_cluster_is_refused_with_a_reason_on_both_sides() {
@@ -60,8 +64,9 @@ async fn an_address_in_use_is_named_with_a_way_out() {
     assert!(text.contains("--listen") && text.contains(&press.mesh.local_addr().to_string()), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dial_whose_hello_is_never_answered_leaves_no_connection_behind() {
+    let _clock = step_clock();
     let cluster = TestCluster::new();
     let identity = cluster.identity(Role::Node, "mute");
     let tls = lineside_certs::server_config(&identity, &[lineside_mesh::ALPN]).unwrap();
@@ -105,15 +110,12 @@ async fn where_long_packets_are_asked_for_both_sides_send_them() {
     let large = MeshConfig { mtu_max: MTU_MAX, ..MeshConfig::dialling() };
     let large = Member::start(cluster.identity(Role::Gateway, "large"), large).unwrap();
     let packets = |from: &Member, to: &Member| from.mesh.connected(to.identity.node()).unwrap().mtu;
-    let both = async {
-        while packets(&large, &press) <= 1_452 || packets(&press, &large) <= 1_452 {
-            large.mesh.call(press.destination(), ping()).await.unwrap();
-            usual.mesh.call(press.destination(), ping()).await.unwrap();
+    eventually("the path takes long packets", async || {
+        for caller in [&large, &usual] {
+            caller.mesh.call(press.destination(), ping()).await.unwrap();
         }
-    };
-    for caller in [&large, &usual] {
-        caller.mesh.call(press.destination(), ping()).await.unwrap();
-    }
-    timeout(PATIENCE, both).await.expect("the path takes long packets");
+        1_452 < packets(&large, &press) && 1_452 < packets(&press, &large)
+    })
+    .await;
     assert!(packets(&press, &usual) <= 1_452 && packets(&usual, &press) <= 1_452);
 }

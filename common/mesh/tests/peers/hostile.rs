@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use lineside_certs::Identity;
-use lineside_mesh::MeshConfig;
+use lineside_mesh::{MeshConfig, testing::step_clock};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     CallContext, Empty, EncodedFrame, Greeting, PROTOCOL_VERSION, PayloadBuilder, RequestId, Role, method,
 };
 use tokio::time::timeout;
 
-use super::test_cluster::{Member, PATIENCE, TestCluster, infer, ping};
+use super::test_cluster::{Member, TestCluster, infer, ping};
 
 #[tokio::test]
 async fn hostile_frames_end_their_call_and_not_the_process() {
@@ -73,18 +74,14 @@ async fn who_does_not_read_its_answers_is_told_busy_in_time() {
         send.write_all(&raw_request(method::MODELS_GET, &2_000_000)).await.unwrap();
         unread.push((send, recv));
     }
-    let refused = async {
-        loop {
-            let (mut send, mut recv) = raw.connection.open_bi().await.unwrap();
-            send.write_all(&raw_request(method::PING, &Empty {})).await.unwrap();
-            send.finish().unwrap();
-            let answer = recv.read_to_end(1 << 16).await.unwrap();
-            if String::from_utf8_lossy(&answer).contains("not being read") {
-                return;
-            }
-        }
-    };
-    timeout(PATIENCE, refused).await.expect("the answers pile up without end");
+    eventually("a call is rejected", async || {
+        let (mut send, mut recv) = raw.connection.open_bi().await.unwrap();
+        send.write_all(&raw_request(method::PING, &Empty {})).await.unwrap();
+        send.finish().unwrap();
+        let answer = timeout(PATIENCE, recv.read_to_end(1 << 16)).await.expect("an answer comes").unwrap();
+        String::from_utf8_lossy(&answer).contains("not being read")
+    })
+    .await;
     // Others are served as ever.
     fixture.member("gateway").mesh.call(press.destination(), ping()).await.unwrap();
 }
@@ -114,12 +111,10 @@ async fn who_sends_much_at_once_and_never_ends_it_is_told_busy() {
         String::from_utf8_lossy(&answer).contains("more tensor data at once")
     };
     // The streams have no order among them.
-    let refused = async { while !answer().await {} };
-    timeout(PATIENCE, refused).await.expect("payloads are held without end");
+    eventually("a payload is rejected", &answer).await;
     fixture.member("gateway").mesh.call(press.destination(), infer(100_000)).await.unwrap();
     begun.clear();
-    let taken_again = async { while answer().await {} };
-    timeout(PATIENCE, taken_again).await.expect("the room is free again");
+    eventually("the room is free again", async || !answer().await).await;
 }
 
 #[tokio::test]
@@ -135,8 +130,9 @@ async fn a_notification_on_a_stream_of_its_own_is_worked_on_to_its_end() {
     press.held.until_ended(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_lets_no_stream_be_opened_loses_its_connection() {
+    let _clock = step_clock();
     let fixture = TestCluster::new();
     let mut config = MeshConfig::listening(([127, 0, 0, 1], 0).into());
     config.timing.progress = Duration::from_millis(300);

@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::StreamExt;
 use lineside_mesh::{CallFailure, MeshConfig, Outbound};
+use lineside_testing::PATIENCE;
 use lineside_wire::{Empty, FaultCode, MembersResult, decode_part, method};
 use tokio::time::timeout;
 
-use super::test_cluster::{PATIENCE, TestCluster, count_to, full_cluster, ping};
+use super::test_cluster::{TestCluster, count_to, full_cluster, ping};
 
 #[tokio::test]
 async fn the_list_of_a_full_cluster_passes_whole_and_as_an_item() {

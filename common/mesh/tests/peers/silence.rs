@@ -5,11 +5,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use lineside_mesh::{CallFailure, Destination, MeshConfig, Timing, testing::Seen};
+use lineside_mesh::{
+    CallFailure, Destination, MeshConfig, Timing,
+    testing::{Seen, step_clock},
+};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Empty, PayloadBuilder, Role};
 use tokio::{net::UdpSocket, time::timeout};
 
-use super::test_cluster::{Member, PATIENCE, TestCluster, hold, infer, ping};
+use super::test_cluster::{Member, TestCluster, hold, infer, ping};
 
 #[tokio::test]
 async fn a_restarted_peer_is_found_again_by_the_next_call() {
@@ -27,20 +31,16 @@ async fn a_restarted_peer_is_found_again_by_the_next_call() {
     process.shutdown_background();
     drop(press);
 
-    let again = loop {
-        match cluster.member_at(Role::Node, "press", address) {
-            Ok(member) => break member,
-            Err(_) => tokio::task::yield_now().await,
-        }
-    };
+    let again =
+        eventually("the port is free", async || cluster.member_at(Role::Node, "press", address).ok()).await;
     gateway.sees(&Seen::Lost(node)).await;
     gateway.mesh.call(again.destination(), ping()).await.unwrap();
 }
 
-/// A member of which QUIC would not know within a minute whether it is gone.
+/// A member of which QUIC would not know while a test runs whether it is gone.
 fn patient(address: SocketAddr) -> MeshConfig {
     let config = MeshConfig::listening(address);
-    MeshConfig { timing: Timing { idle: Duration::from_secs(60), ..config.timing }, ..config }
+    MeshConfig { timing: Timing { idle: 4 * PATIENCE, ..config.timing }, ..config }
 }
 
 #[tokio::test]
@@ -101,8 +101,9 @@ impl Router {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_gives_few_signs_of_life_is_found_dead_by_the_first_call() {
+    let _clock = step_clock();
     let cluster = TestCluster::new();
     let quiet =
         || MeshConfig { timing: Timing::of_gossip(), ..MeshConfig::listening(([127, 0, 0, 1], 0).into()) };
@@ -112,12 +113,15 @@ async fn a_member_that_gives_few_signs_of_life_is_found_dead_by_the_first_call()
     let to = Destination { address: router.address, ..press.destination() };
     gateway.mesh.call(to, ping()).await.unwrap();
     router.stopped.store(true, SeqCst);
-    let lost = timeout(PATIENCE, gateway.mesh.call(to, ping())).await.expect("long before QUIC gives it up");
+    let lost = timeout(Duration::from_secs(5), gateway.mesh.call(to, ping()))
+        .await
+        .expect("long before QUIC gives it up");
     assert!(matches!(lost, Err(CallFailure::Lost { sent: true, died: false, .. })), "{lost:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_without_calls_is_closed_and_the_next_call_dials_anew() {
+    let _clock = step_clock();
     let cluster = TestCluster::new();
     let press = cluster.member("press");
     let config = MeshConfig { unused_max: Some(Duration::from_millis(50)), ..MeshConfig::dialling() };
@@ -128,8 +132,9 @@ async fn a_connection_without_calls_is_closed_and_the_next_call_dials_anew() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_behind_a_router_that_turns_strangers_away_is_not_given_up_when_it_is_silent() {
+    let _clock = step_clock();
     let cluster = TestCluster::new();
     let any = ([127, 0, 0, 1], 0).into();
     let gateway = Member::start(cluster.identity(Role::Gateway, "gateway"), patient(any)).unwrap();
@@ -149,9 +154,7 @@ async fn a_peer_behind_a_router_that_turns_strangers_away_is_not_given_up_when_i
     let (held, asked, ()) = tokio::join!(
         timeout(PATIENCE, gateway.mesh.call(to, hold())),
         async {
-            while !router.stopped.load(SeqCst) {
-                tokio::task::yield_now().await;
-            }
+            eventually("the router stops", async || router.stopped.load(SeqCst)).await;
             timeout(PATIENCE, gateway.mesh.call(to, infer(10))).await
         },
         silence
@@ -159,8 +162,9 @@ async fn a_peer_behind_a_router_that_turns_strangers_away_is_not_given_up_when_i
     assert!(matches!((&held, &asked), (Ok(Ok(_)), Ok(Ok(_)))), "{held:?}, {asked:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_dialled_from_behind_such_a_router_may_be_silent_for_a_moment() {
+    let _clock = step_clock();
     let cluster = TestCluster::new();
     let any = ([127, 0, 0, 1], 0).into();
     let press = Member::start(cluster.identity(Role::Node, "press"), patient(any)).unwrap();

@@ -6,14 +6,14 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
-    time::Duration,
 };
 
 use lineside_certs::{Authority, Identity, Subject};
 use lineside_mesh::{
-    BindError, Destination, Incoming, Mesh, MeshConfig, NotSent, Outbound, Served, Service, testing::Seen,
-    testing::TestPresence,
+    BindError, Destination, Incoming, Mesh, MeshConfig, NotSent, Outbound, Served, Service,
+    testing::{Seen, TestPresence, set_patient},
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     ClusterId, Datatype, Empty, LoadReport, MemberRow, MemberState, MembersResult, ModelInfo, ModelState,
     ModelVersion, NodeId, PayloadBuilder, Role, RunReport, TensorSpec, decode_part, method, testing,
@@ -22,11 +22,9 @@ use lineside_wire::{
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy, split},
-    sync::{Notify, mpsc},
+    sync::mpsc,
     time::timeout,
 };
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) struct TestCluster {
     pub(crate) home: TempDir,
@@ -35,6 +33,7 @@ pub(crate) struct TestCluster {
 
 impl TestCluster {
     pub(crate) fn new() -> Self {
+        set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         Self { home, authority }
@@ -113,7 +112,6 @@ impl Member {
 #[derive(Default)]
 pub(crate) struct OpenCalls {
     pub(crate) calls: Mutex<Vec<Incoming>>,
-    pub(crate) changed: Notify,
     /// Items of streamed results that were made, and streamed results that have ended.
     pub(crate) made: AtomicU64,
     pub(crate) pings: AtomicU64,
@@ -122,22 +120,12 @@ pub(crate) struct OpenCalls {
 
 impl OpenCalls {
     pub(crate) async fn until_one(&self) {
-        let one = async {
-            while self.calls.lock().unwrap().is_empty() {
-                self.changed.notified().await;
-            }
-        };
-        timeout(PATIENCE, one).await.expect("a call arrives");
+        eventually("a call arrives", async || !self.calls.lock().unwrap().is_empty()).await;
     }
 
     /// Waits until this many streamed results have ended, however they did.
     pub(crate) async fn until_ended(&self, count: u64) {
-        let wait = async {
-            while self.ended.load(SeqCst) < count {
-                self.changed.notified().await;
-            }
-        };
-        timeout(PATIENCE, wait).await.expect("the streamed results end");
+        eventually("the streamed results end", async || count <= self.ended.load(SeqCst)).await;
     }
 
     /// Sends this many numbers, each with tensors of so many bytes, then the end.
@@ -206,7 +194,6 @@ pub(crate) struct EndCounter(Arc<OpenCalls>);
 impl Drop for EndCounter {
     fn drop(&mut self) {
         self.0.ended.fetch_add(1, SeqCst);
-        self.0.changed.notify_one();
     }
 }
 
@@ -238,7 +225,6 @@ impl Service for Echo {
             }
             method::HEALTH => {
                 self.held.calls.lock().unwrap().push(call);
-                self.held.changed.notify_one();
                 Served::Done
             }
             method::MODELS_LIST => panic!("a defect in the service"),

@@ -4,13 +4,14 @@ use std::{io::ErrorKind, sync::atomic::Ordering::SeqCst};
 
 use bytes::Bytes;
 use lineside_mesh::{CallFailure, Outbound, Tunnel, testing::Seen};
+use lineside_testing::PATIENCE;
 use lineside_wire::{Empty, FaultCode, Role, method};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, split},
     time::timeout,
 };
 
-use super::test_cluster::{Far, Member, PATIENCE, TestCluster, hold, infer, ping};
+use super::test_cluster::{Far, Member, TestCluster, hold, infer, ping};
 
 async fn tunnel(from: &Member, to: &Member, far: Far) -> Tunnel {
     let call = Outbound::new(method::JOBS_ENGINE_CONNECT, far);

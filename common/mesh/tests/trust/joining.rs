@@ -14,7 +14,11 @@ use lineside_certs::{
     Authority, CertificateRequest, Clock, Identity, JoinCertificates, JoinRefusal, Token, TokenOrder,
     join_client_config, join_server_name, provider,
 };
-use lineside_mesh::{ALPN, CloseCode, Enrolment, JOIN_ALPN, JoinError, join};
+use lineside_mesh::{
+    ALPN, CloseCode, Enrolment, JOIN_ALPN, JoinError, join,
+    testing::{set_patient, step_clock},
+};
+use lineside_testing::PATIENCE;
 use lineside_wire::{
     Empty, Enrolled, Fault, FaultCode, Greeting, JoinParams, NodeId, PROTOCOL_VERSION, RenewExpiredParams,
     Role, method, wall_clock,
@@ -22,7 +26,7 @@ use lineside_wire::{
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::time::timeout;
 
-use super::test_cluster::{Member, PATIENCE, Raw, TestCluster, close_code, end_of, raw_request};
+use super::test_cluster::{Member, Raw, TestCluster, close_code, end_of, raw_request};
 
 /// Admits joiners as the authority says, and counts their requests.
 struct AuthorityEnrolment {
@@ -233,10 +237,12 @@ async fn only_a_member_with_the_authoritys_key_lets_anybody_join() {
     ca.join(&token, Role::Node, &CertificateRequest::new()).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn where_nobody_listens_the_token_is_as_good_as_before() {
+    let _clock = step_clock();
     let ca = TestCa::open();
     let token = ca.token(Role::Node);
+    set_patient(false);
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
     let late = join(address, &token, Role::Node, "press", &CertificateRequest::new()).await.unwrap_err();
@@ -281,8 +287,9 @@ async fn a_stranger_among_members_is_sent_away_and_served_nothing() {
     press.ping(&ca.member).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_sixth_try_of_a_minute_waits() {
+    let _clock = step_clock();
     let ca = TestCa::open();
     let foreign = TestCa::open().token(Role::Node);
     let wrong = {
@@ -352,8 +359,9 @@ async fn a_joiners_connection_can_do_nothing_else() {
     assert_eq!(ca.requests(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_joiners_lose_their_places_and_too_many_are_sent_away() {
+    let _clock = step_clock();
     let ca = TestCa::open();
     let token = ca.token(Role::Node);
     let raw = Raw::new();

@@ -9,7 +9,11 @@ use std::{
 };
 
 use lineside_certs::{Clock, Credentials, Lifetimes, Refusal, Subject, client_config};
-use lineside_mesh::{ALPN, CallFailure, CloseCode, DialError, Refuser, testing::Seen};
+use lineside_mesh::{
+    ALPN, CallFailure, CloseCode, DialError, Refuser,
+    testing::{Seen, step_clock},
+};
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{Empty, Greeting, PROTOCOL_VERSION, Role, method, wall_clock};
 use rustls::{
     NamedGroup,
@@ -18,13 +22,14 @@ use rustls::{
 };
 use tokio::time::timeout;
 
-use super::test_cluster::{Member, PATIENCE, Raw, TestCluster, close_code, end_of, hold, ping, raw_request};
+use super::test_cluster::{Member, Raw, TestCluster, close_code, end_of, hold, ping, raw_request};
 
 /// How long a revocation may take from one member's knowing of it to the end of the connection.
 const SOON: Duration = Duration::from_secs(1);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
+    let _clock = step_clock();
     let fixture = TestCluster::new();
     let mut press = fixture.member("press");
     let mut gateway = fixture.member("gateway");
@@ -72,8 +77,9 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
     gateway.ping(&press).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revoked_peer_that_has_not_said_hello_is_closed_as_well() {
+    let _clock = step_clock();
     let fixture = TestCluster::new();
     let press = fixture.member("press");
     let plc = fixture.identity(Role::Client, "plc");
@@ -218,8 +224,9 @@ async fn a_member_of_the_next_generation_is_taken_by_one_that_has_not_heard_of_i
     old.ping(&other).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn when_a_rotation_ends_connections_of_the_old_generation_end_with_it() {
+    let _clock = step_clock();
     let fixture = TestCluster::new();
     let press = fixture.member("press");
     let mut weld = fixture.member("weld");
@@ -235,8 +242,9 @@ async fn when_a_rotation_ends_connections_of_the_old_generation_end_with_it() {
     assert!(matches!(back, DialError::Refused { by: Refuser::Us, .. }), "{back:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_came_in_by_a_stolen_authority_leaves_with_it_whatever_it_calls_the_next_one() {
+    let _clock = step_clock();
     let fixture = TestCluster::new();
     let stolen = fixture.copied();
     let press = fixture.member("press");
@@ -266,15 +274,20 @@ async fn a_board_that_woke_up_in_1970_meets_the_others_by_the_time_that_it_kept(
     weld.ping(&press).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_ends_with_its_certificates_and_calls_go_over_a_fresh_one() {
+    let _clock = step_clock();
     let short = Duration::from_secs(4);
     let lifetimes = Lifetimes { member: short, ..Lifetimes::default() };
     let fixture = TestCluster::with_lifetimes(lifetimes);
+    let began = wall_clock();
     let start = |name| {
+        // A corrected clock follows tokio's.
+        let clock = Clock::reading(|| SystemTime::UNIX_EPOCH);
+        clock.correct(began);
         let mut config = Member::config();
         config.timing.expired_grace = Duration::from_millis(500);
-        Member::start_with(Credentials::new(fixture.identity(Role::Node, name), Clock::system()), config)
+        Member::start_with(Credentials::new(fixture.identity(Role::Node, name), clock), config)
     };
     let press = start("press");
     let mut gateway = start("gateway");
@@ -288,12 +301,7 @@ async fn a_connection_ends_with_its_certificates_and_calls_go_over_a_fresh_one()
             member.credentials.replace(fixture.renewed_by(&longer, &member.credentials.identity()));
         }
         assert_eq!(gateway.ping(&press).await, before);
-        let fresh = async {
-            while gateway.ping(&press).await == before {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(PATIENCE, fresh).await.expect("a fresh connection is made");
+        eventually("a fresh connection is made", async || gateway.ping(&press).await != before).await;
     };
     let (last, ()) = tokio::join!(last, meanwhile);
     assert!(matches!(last, Err(CallFailure::Lost { sent: true, .. })), "{last:?}");
@@ -312,12 +320,8 @@ async fn who_shows_a_certificate_that_has_ended_hears_why() {
     let config = lineside_mesh::MeshConfig::dialling();
     let plc = Member::start_with(Credentials::new(plc, Clock::system()), config);
     // TLS counts whole seconds, and the last one still holds.
-    let over = async {
-        while wall_clock() <= plc.credentials.identity().not_after() + Duration::from_secs(1) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, over).await.expect("the certificate ends");
+    let over = plc.credentials.identity().not_after() + Duration::from_secs(1);
+    eventually("the certificate ends", async || over < wall_clock()).await;
     let refused = plc.mesh.call(press.destination(), ping()).await.unwrap_err();
     let CallFailure::Unreachable { error, .. } = refused else { panic!("{refused:?}") };
     let by_peer = matches!(error, DialError::Refused { by: Refuser::Peer, refusal: Refusal::Expired, .. });

@@ -4,7 +4,6 @@ use std::{
     net::SocketAddr,
     os::unix::fs::DirBuilderExt as _,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,20 +12,16 @@ use lineside_certs::{
 };
 use lineside_mesh::{
     Destination, Incoming, Mesh, MeshConfig, Outbound, Served, Service,
-    testing::{Seen, TestPresence},
+    testing::{Seen, TestPresence, set_patient},
 };
+use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     CallContext, Empty, EncodedFrame, NodeId, PayloadBuilder, RequestId, Role, decode_part, method,
     wall_clock,
 };
 use quinn::crypto::rustls::QuicClientConfig;
 use tempfile::TempDir;
-use tokio::{
-    sync::{Notify, mpsc},
-    time::timeout,
-};
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+use tokio::{sync::mpsc, time::timeout};
 
 /// A cluster's authority.
 pub(crate) struct TestCluster {
@@ -40,6 +35,7 @@ impl TestCluster {
     }
 
     pub(crate) fn with_lifetimes(lifetimes: Lifetimes) -> Self {
+        set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
         Self { home, authority: Arc::new(authority.with_lifetimes(lifetimes)) }
@@ -161,18 +157,12 @@ pub(crate) fn hold() -> Outbound<Empty> {
 #[derive(Default)]
 pub(crate) struct OpenCalls {
     calls: Mutex<Vec<Incoming>>,
-    changed: Notify,
 }
 
 impl OpenCalls {
     /// Waits until so many are open.
     pub(crate) async fn until(&self, count: usize) {
-        let enough = async {
-            while self.calls.lock().unwrap().len() < count {
-                self.changed.notified().await;
-            }
-        };
-        timeout(PATIENCE, enough).await.expect("the calls arrive");
+        eventually("the calls arrive", async || count <= self.calls.lock().unwrap().len()).await;
     }
 
     /// Answers all of them.
@@ -192,7 +182,6 @@ impl Service for Work {
     fn serve(&self, call: Incoming) -> Served {
         if call.method == method::HEALTH {
             self.held.calls.lock().unwrap().push(call);
-            self.held.changed.notify_one();
         } else {
             let serial = call.peer.serial.clone();
             call.reply.answer(&serial, None, PayloadBuilder::new());
