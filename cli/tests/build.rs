@@ -52,6 +52,24 @@ fn tests_compile_no_dependency_of_the_binary_again() {
 }
 
 #[test]
+fn packages_have_every_feature_but_the_test_hooks() {
+    let flags = ["--no-default-features", "--features=full"];
+    assert!(include_str!("../../deploy/package/build").contains(&flags.join(" ")));
+    let enabled = |flags: &[&str]| {
+        let mut enabled = BTreeSet::new();
+        for (package, list) in features(&[&["--package=lineside", "--edges=no-dev"], flags].concat()) {
+            let named = list.split(',').filter(|feature| !["", "default"].contains(feature));
+            enabled.extend(named.map(|feature| (package.clone(), feature.to_owned())));
+        }
+        enabled
+    };
+    let mut expected = enabled(&[]);
+    expected
+        .retain(|(_, feature)| !["test-hooks", "testing", "power-cuts", "variants"].contains(&&**feature));
+    assert_eq!(enabled(&flags).symmetric_difference(&expected).collect::<Vec<_>>(), [] as [&(_, _); 0]);
+}
+
+#[test]
 fn each_crate_has_one_integration_binary_with_all_its_tests() {
     for targets in targets() {
         let roots: Vec<_> =
