@@ -36,13 +36,35 @@ async fn a_cluster_forms_by_one_seed_and_remembers_itself() {
     }
 }
 
-#[tokio::test]
-async fn a_member_whose_disk_hangs_is_heard_all_the_same_and_leaves_in_time() {
-    let fixture = TestCluster::new();
-    let unfinished = fixture.state_dir(2).join(".members.tmp");
-    std::fs::create_dir_all(fixture.state_dir(2)).unwrap();
-    // Whoever opens a pipe to write waits for a reader, and there is none.
+/// Blocks the next write of a member's list: opening a pipe for writing waits for a reader, and there is none.
+fn hang_disk(fixture: &TestCluster, member: u8) {
+    std::fs::create_dir_all(fixture.state_dir(member)).unwrap();
+    let unfinished = fixture.state_dir(member).join(".members.tmp");
     assert!(std::process::Command::new("mkfifo").arg(&unfinished).status().unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "needs the machine alone"]
+async fn members_meet_by_a_seed_and_leave_within_seconds() {
+    let fixture = TestCluster::new();
+    hang_disk(&fixture, 2);
+    let begin = Instant::now();
+    let [last, hanging, healthy] = [1, 2, 3].map(|n| fixture.start(n, BY_FIRST));
+    for member in [&last, &hanging, &healthy] {
+        member.sees_usable(3).await;
+    }
+    assert!(begin.elapsed() < Duration::from_secs(3), "{:?}", begin.elapsed());
+    for (member, seconds) in [(healthy, 2), (hanging, 3), (last, 2)] {
+        let begin = Instant::now();
+        member.leave().await;
+        assert!(begin.elapsed() < Duration::from_secs(seconds), "{:?}", begin.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn a_member_whose_disk_hangs_is_heard_all_the_same_and_leaves() {
+    let fixture = TestCluster::new();
+    hang_disk(&fixture, 2);
     let [first, second] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     first.sees_usable(2).await;
     // Long enough to be declared down in.
@@ -133,11 +155,15 @@ async fn a_member_whose_count_was_lost_goes_past_its_earlier_epochs() {
     assert!(epoch < fixture.start(2, BY_FIRST).epoch);
 }
 
+/// Far below what is promised: half a minute.
+const DOUBLE_WITHIN: Duration = Duration::from_secs(20);
+
 #[tokio::test]
 async fn two_copies_of_a_disk_that_share_a_seed_are_named_by_all_three() {
     let fixture = TestCluster::new();
     let [first, original] = [1, 2].map(|n| fixture.start(n, BY_FIRST));
     original.sees_usable(2).await;
+    let begin = Instant::now();
     // The count of its starts was copied too.
     fixture.write(9, "epoch", &content(&fixture.state_dir(2).join("epoch")));
     let copy = fixture.start(9, Start { copy_of: Some(2), ..BY_FIRST });
@@ -146,6 +172,7 @@ async fn two_copies_of_a_disk_that_share_a_seed_are_named_by_all_three() {
     first
         .sees("a double of machine 2", |view| view.member(node(2)).is_some_and(|m| m.double.is_some()))
         .await;
+    assert!(begin.elapsed() < DOUBLE_WITHIN, "{:?}", begin.elapsed());
     for member in [&original, &copy] {
         // A turn publishes its view before its counters.
         member.counts("the double was met", |counters| 0 < counters.gossip.doubles_met).await;
@@ -158,9 +185,11 @@ async fn two_copies_of_a_disk_alone_are_named_by_a_seed() {
     let fixture = TestCluster::new();
     let original = fixture.start(2, Start { seeds: &[9], ..Start::default() });
     original.counts("the seed was tried in vain", |counters| counters.dials_failed >= 1).await;
+    let begin = Instant::now();
     let copy = fixture.start(9, Start { seeds: &[2], copy_of: Some(2), ..Start::default() });
     original.sees_double(2, Some(9)).await;
     copy.sees_double(2, Some(2)).await;
+    assert!(begin.elapsed() < DOUBLE_WITHIN, "{:?}", begin.elapsed());
     // It is not counted as anything that a dial may come to otherwise.
     let counters = copy.discovery.counters();
     assert_eq!((counters.dials_good, counters.dials_wrong_identity, counters.dials_no_member), (0, 0, 0));
@@ -327,7 +356,7 @@ async fn who_is_no_member_or_somebody_else_is_counted_and_left_alone() {
 }
 
 #[tokio::test]
-async fn leaving_alone_and_leaving_twice_are_quick() {
+async fn leaving_alone_and_leaving_twice_end_the_thread() {
     let fixture = TestCluster::new();
     let member = fixture.start(1, Start::default());
     member.discovery.leave().await;

@@ -17,9 +17,9 @@ use lineside_certs::{
 use lineside_client::{Client, Element as _};
 use lineside_mesh::{
     Enrolment, Incoming, Mesh, MeshConfig, Responder, Served, Service,
-    testing::{Seen, TestPresence, set_patient, step_clock},
+    testing::{Seen, TestPresence, set_patient},
 };
-use lineside_testing::eventually;
+use lineside_testing::{eventually, step_clock};
 use lineside_wire::{
     ClusterId, Empty, Enrolled, Fault, FaultCode, Health, InferParams, InferResult, JoinParams, LoadReport,
     MemberRow, MemberState, MembersResult, ModelInfo, ModelState, ModelVersion, ModelsResult, NodeId,

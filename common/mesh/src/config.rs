@@ -1,5 +1,8 @@
 //! Limits and times of the transport, each with its reason.
 
+#[cfg(feature = "testing")]
+pub(crate) mod patient;
+
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use lineside_wire::Limits;
@@ -162,8 +165,8 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Self {
         #[cfg(feature = "testing")]
-        if crate::testing::is_patient() {
-            return crate::testing::PATIENT;
+        if patient::is_patient() {
+            return patient::PATIENT;
         }
         Self::LAN
     }

@@ -153,7 +153,7 @@ mod tests {
 
     /// Many containers have no IPv6 address, not even on loopback.
     #[test]
-    #[ignore = "needs the network"]
+    #[ignore = "needs IPv6"]
     fn a_dialling_socket_reaches_ipv6() {
         assert_dialling_socket_reaches(Ipv6Addr::LOCALHOST.into());
     }

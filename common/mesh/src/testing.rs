@@ -1,54 +1,13 @@
 //! Timeouts and a [`Presence`] for tests.
 
-use std::{cell::Cell, env, net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lineside_certs::{Identity, PeerIdentity};
 use lineside_wire::{ClusterId, Greeting, MemberState, NodeId, PROTOCOL_VERSION};
-use tokio::{task::JoinSet, time::sleep};
 
-use crate::{Presence, Timing};
-
-/// Timeouts that outlast a freeze of a few seconds on a busy machine.
-pub const PATIENT: Timing = Timing {
-    idle: Duration::from_secs(15),
-    connect: Duration::from_secs(6),
-    progress: Duration::from_secs(15),
-    ..Timing::LAN
-};
-
-/// The environment variable that makes [`PATIENT`] the default in a member or a command that a test starts.
-pub const PATIENT_VARIABLE: &str = "LINESIDE_TEST_PATIENT";
-
-thread_local! {
-    static IS_PATIENT: Cell<bool> = Cell::new(env::var_os(PATIENT_VARIABLE).is_some());
-}
-
-/// Chooses between [`PATIENT`] and [`Timing::LAN`] for the meshes and clients that this thread creates from now on.
-///
-/// Each test has a thread of its own, so a test about timeouts can run beside patient ones.
-pub fn set_patient(is_patient: bool) {
-    IS_PATIENT.set(is_patient);
-}
-
-/// Makes tokio's paused clock advance a millisecond at a time, until the result is dropped.
-///
-/// The runtime polls its sockets between two steps, so the clock cannot jump to a timeout past a packet on loopback.
-/// All peers must run on this runtime: the clock does not wait for other threads.
-#[must_use]
-pub fn step_clock() -> JoinSet<()> {
-    let mut task = JoinSet::new();
-    task.spawn(async {
-        loop {
-            sleep(Duration::from_millis(1)).await;
-        }
-    });
-    task
-}
-
-pub(crate) fn is_patient() -> bool {
-    IS_PATIENT.get()
-}
+use crate::Presence;
+pub use crate::config::patient::{PATIENT, PATIENT_VARIABLE, set_patient};
 
 /// What a [`TestPresence`] is told by its mesh.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,8 +1,12 @@
 //! How the tests of all crates wait: for a state, and for longer than a busy or briefly frozen machine needs.
 
+mod clock;
+
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+
+pub use clock::{hold_clock, step_clock};
 
 /// The timeout of everything that a test expects to succeed. Only a failing test waits this long.
 pub const PATIENCE: Duration = Duration::from_secs(90);

@@ -2,12 +2,12 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, mpsc},
+    sync::Arc,
     time::Duration,
 };
 
 use lineside_gateway::{GatewayConfig, GatewayError, GatewayServer, Services, Shared};
-use lineside_testing::PATIENCE;
+use lineside_testing::{PATIENCE, hold_clock};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -148,12 +148,10 @@ impl Gate {
 }
 
 /// Pauses the clock of the calling shard's runtime, and advances it by `steps` until the gate is dropped.
-#[expect(clippy::disallowed_methods, reason = "both tasks end with the gate or with the shard's runtime")]
+#[expect(clippy::disallowed_methods, reason = "the task ends with the gate or with the shard's runtime")]
 fn pause_shard(mut steps: watch::Receiver<Duration>) {
     time::pause();
-    // While a blocking task runs, an idle runtime waits for its sockets instead of jumping to the next timer.
-    let (hold, released) = mpsc::sync_channel::<()>(0);
-    tokio::task::spawn_blocking(move || released.recv());
+    let hold = hold_clock();
     tokio::spawn(async move {
         while steps.changed().await.is_ok() {
             let step = *steps.borrow_and_update();

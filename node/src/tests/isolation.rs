@@ -26,10 +26,10 @@ const CHILD: &str = "LINESIDE_TEST_ISOLATED";
 
 /// Not a test of its own: the process that the others start.
 #[test]
+#[ignore = "a child process of other tests"]
 fn the_other_side() {
-    if std::env::var_os(CHILD).is_some() {
-        isolated().unwrap();
-    }
+    assert!(std::env::var_os(CHILD).is_some(), "only its parent test can start it");
+    isolated().unwrap();
 }
 
 /// An engine that isolates, and its record.
@@ -44,7 +44,7 @@ impl Bench {
         let home = tempfile::tempdir().unwrap();
         let this = std::env::current_exe().unwrap().into_os_string();
         let name = "tests::isolation::the_other_side";
-        let rest = ["--exact", name, "--nocapture", "--test-threads=1"].map(OsString::from);
+        let rest = ["--ignored", "--exact", name, "--nocapture", "--test-threads=1"].map(OsString::from);
         let config = IsolationConfig {
             program: PathBuf::from("/usr/bin/env"),
             arguments: [OsString::from(format!("{CHILD}=1")), this].into_iter().chain(rest).collect(),

@@ -28,17 +28,17 @@ const GIB: u64 = 1 << 30;
 
 /// Not a test of its own: the process that the others start.
 #[test]
+#[ignore = "a child process of other tests"]
 fn the_other_side() {
-    if std::env::var_os(CHILD).is_some() {
-        child(io::stdin(), io::stdout()).unwrap();
-    }
+    assert!(std::env::var_os(CHILD).is_some(), "only its parent test can start it");
+    child(io::stdin(), io::stdout()).unwrap();
 }
 
 /// A real child.
 fn real(time_max: Duration, memory_max: u64) -> ValidationConfig {
     let this = std::env::current_exe().unwrap().into_os_string();
     let name = "tests::validation::the_other_side";
-    let rest = ["--exact", name, "--nocapture", "--test-threads=1"].map(OsString::from);
+    let rest = ["--ignored", "--exact", name, "--nocapture", "--test-threads=1"].map(OsString::from);
     let arguments = [OsString::from(format!("{CHILD}=1")), this].into_iter().chain(rest).collect();
     ValidationConfig { program: PathBuf::from("/usr/bin/env"), arguments, time_max, memory_max }
 }

@@ -14,7 +14,7 @@ use lineside_station::{
     BoxFuture, CameraConfig, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
     Station, StationConfig, StationHandle, Status, TriggerConfig,
 };
-use lineside_testing::{PATIENCE, eventually};
+use lineside_testing::{PATIENCE, eventually, hold_clock};
 use lineside_wire::summary::Prediction;
 
 /// The longest deadline and PLC timeout that a station accepts.
@@ -102,9 +102,7 @@ pub(crate) async fn advance(duration: Duration) {
 
 /// Runs `step` while the clock stands still, for a timeout that has no setting.
 pub(crate) async fn with_stopped_clock(step: impl Future) {
-    let (_running, ended) = std::sync::mpsc::channel::<()>();
-    #[expect(clippy::disallowed_methods, reason = "a blocking task keeps the paused clock from advancing")]
-    let _hold = tokio::task::spawn_blocking(move || ended.recv_timeout(PATIENCE));
+    let _hold = hold_clock();
     time::pause();
     step.await;
     time::resume();

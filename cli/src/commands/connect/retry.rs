@@ -128,12 +128,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_closed_port_is_not_retried() {
-        let (_running, ended) = std::sync::mpsc::channel::<()>();
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a blocking task keeps the paused clock from advancing"
-        )]
-        let _hold = tokio::task::spawn_blocking(move || ended.recv_timeout(RETRY_FOR));
+        let _hold = lineside_testing::hold_clock();
         // A socket that is connected elsewhere keeps the port from other tests, and is closed to the probe.
         let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = closed.local_addr().unwrap();

@@ -3,11 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_certs::{Identity, Refusal, Subject};
-use lineside_mesh::{
-    CallFailure, DialError, MTU_MAX, MeshConfig,
-    testing::{Seen, step_clock},
-};
-use lineside_testing::{PATIENCE, eventually};
+use lineside_mesh::{CallFailure, DialError, MTU_MAX, MeshConfig, testing::Seen};
+use lineside_testing::{PATIENCE, eventually, step_clock};
 use lineside_wire::{Role, wall_clock};
 use tokio::time::timeout;
 

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use lineside_certs::Identity;
-use lineside_mesh::{MeshConfig, testing::step_clock};
-use lineside_testing::{PATIENCE, eventually};
+use lineside_mesh::MeshConfig;
+use lineside_testing::{PATIENCE, eventually, step_clock};
 use lineside_wire::{
     CallContext, Empty, EncodedFrame, Greeting, PROTOCOL_VERSION, PayloadBuilder, RequestId, Role, method,
 };

@@ -5,11 +5,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use lineside_mesh::{
-    CallFailure, Destination, MeshConfig, Timing,
-    testing::{Seen, step_clock},
-};
-use lineside_testing::{PATIENCE, eventually};
+use lineside_mesh::{CallFailure, Destination, MeshConfig, Timing, testing::Seen};
+use lineside_testing::{PATIENCE, eventually, step_clock};
 use lineside_wire::{Empty, PayloadBuilder, Role};
 use tokio::{net::UdpSocket, time::timeout};
 

@@ -14,11 +14,8 @@ use lineside_certs::{
     Authority, CertificateRequest, Clock, Identity, JoinCertificates, JoinRefusal, Token, TokenOrder,
     join_client_config, join_server_name, provider,
 };
-use lineside_mesh::{
-    ALPN, CloseCode, Enrolment, JOIN_ALPN, JoinError, join,
-    testing::{set_patient, step_clock},
-};
-use lineside_testing::PATIENCE;
+use lineside_mesh::{ALPN, CloseCode, Enrolment, JOIN_ALPN, JoinError, join, testing::set_patient};
+use lineside_testing::{PATIENCE, step_clock};
 use lineside_wire::{
     Empty, Enrolled, Fault, FaultCode, Greeting, JoinParams, NodeId, PROTOCOL_VERSION, RenewExpiredParams,
     Role, method, wall_clock,

@@ -9,11 +9,8 @@ use std::{
 };
 
 use lineside_certs::{Clock, Credentials, Lifetimes, Refusal, Subject, client_config};
-use lineside_mesh::{
-    ALPN, CallFailure, CloseCode, DialError, Refuser,
-    testing::{Seen, step_clock},
-};
-use lineside_testing::{PATIENCE, eventually};
+use lineside_mesh::{ALPN, CallFailure, CloseCode, DialError, Refuser, testing::Seen};
+use lineside_testing::{PATIENCE, eventually, step_clock};
 use lineside_wire::{Empty, Greeting, PROTOCOL_VERSION, Role, method, wall_clock};
 use rustls::{
     NamedGroup,

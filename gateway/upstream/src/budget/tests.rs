@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use lineside_testing::{PATIENCE, eventually};
+use lineside_testing::{eventually, hold_clock};
 use lineside_wire::{NodeId, wall_clock};
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -127,12 +127,9 @@ impl TestCluster {
 }
 
 /// Stops the clock while the guard lives, so that a slow disk cannot cause a timeout.
-#[expect(clippy::disallowed_methods, reason = "a blocking task keeps a paused clock from auto-advancing")]
-fn stop_clock() -> std::sync::mpsc::SyncSender<()> {
+fn stop_clock() -> impl Send {
     tokio::time::pause();
-    let (guard, released) = std::sync::mpsc::sync_channel(0);
-    tokio::task::spawn_blocking(move || released.recv_timeout(PATIENCE));
-    guard
+    hold_clock()
 }
 
 #[tokio::test]

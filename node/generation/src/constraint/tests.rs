@@ -23,18 +23,19 @@ const CHILD: &str = "LINESIDE_TEST_SCHEMA";
 
 /// Not a test of its own: the process that [`validator`] starts.
 #[test]
+#[ignore = "a child process of other tests"]
 fn the_other_side() {
-    if env::var_os(CHILD).is_some() {
-        let mut request = Vec::new();
-        io::stdin().read_to_end(&mut request).unwrap();
-        child(request.strip_prefix(MARK).unwrap(), io::stdout()).unwrap();
-    }
+    assert!(env::var_os(CHILD).is_some(), "only its parent test can start it");
+    let mut request = Vec::new();
+    io::stdin().read_to_end(&mut request).unwrap();
+    child(request.strip_prefix(MARK).unwrap(), io::stdout()).unwrap();
 }
 
 fn validator() -> SchemaValidator {
     let this = env::current_exe().unwrap().into_os_string();
-    let rest = ["--exact", "constraint::tests::the_other_side", "--nocapture", "--test-threads=1"]
-        .map(OsString::from);
+    let rest =
+        ["--ignored", "--exact", "constraint::tests::the_other_side", "--nocapture", "--test-threads=1"]
+            .map(OsString::from);
     let arguments = [OsString::from(format!("{CHILD}=1")), this].into_iter().chain(rest).collect();
     SchemaValidator { program: "/usr/bin/env".into(), arguments }
 }
