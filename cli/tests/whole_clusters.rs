@@ -3,11 +3,10 @@
 use std::{
     io::{BufRead as _, BufReader},
     process::{Child, Command, Output, Stdio},
-    time::Duration,
 };
 
-use lineside_lab::{Http, LOOK_EVERY};
-use lineside_tests::Slot;
+use lineside_lab::Http;
+use lineside_tests::{Slot, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -39,16 +38,15 @@ async fn record_of(link: &str, part: u64) -> Value {
     let body = json!({"code": code}).to_string();
     let login = http.post("/v1/login", &[], body.as_bytes()).await.expect("the gateway responds").json();
     let headers = [("x-api-key", login["key"].as_str().expect("the code is valid"))];
-    loop {
+    eventually("the part has a record", async || {
         let page = http.get_with(&format!("/v1/records?part={part}"), &headers).await;
-        if let Some(record) = page.expect("the gateway responds").json()["records"].get(0) {
-            return record.clone();
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+        page.expect("the gateway responds").json()["records"].get(0).cloned()
+    })
+    .await
 }
 
 #[test]
+#[ignore = "needs the machine alone"]
 fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
     let _slot = Slot::shared();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lineside"));
@@ -67,9 +65,8 @@ fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
     assert_eq!(report["station"]["recorded"], parts, "{report:#}");
     assert_ne!(report["station"]["nok"], 0, "{report:#}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let later = runtime
-        .block_on(async { tokio::time::timeout(Duration::from_secs(60), record_of(link, parts + 1)).await });
-    assert_eq!(later.unwrap()["image"]["media_type"], "image/png");
+    let later = runtime.block_on(record_of(link, parts + 1));
+    assert_eq!(later["image"]["media_type"], "image/png");
     kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
     assert!(demo.0.wait().unwrap().success(), "{report:#}");
 
@@ -81,6 +78,7 @@ fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
 }
 
 #[test]
+#[ignore = "needs the machine alone"]
 fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
     // No request may miss its deadline.
     let _slot = Slot::exclusive();
@@ -107,6 +105,7 @@ fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
 }
 
 #[test]
+#[ignore = "needs the machine alone"]
 fn a_ladder_is_climbed_without_an_error_though_a_node_is_killed_on_each_step() {
     let _slot = Slot::shared();
     for via in ["http", "quic"] {

@@ -6,13 +6,10 @@ use bytes::Bytes;
 use lineside_client::{CallError, Client};
 use lineside_wire::{Datatype, InferParams, NodeId, Parameters, PayloadBuilder, Tensor, join_tensors};
 
-use crate::{Http, HttpAnswer};
+use crate::{Http, HttpAnswer, timeouts::DEADLINE};
 
 /// Rounds of `slow-add` that take about a millisecond on one core.
 const ROUNDS_PER_MS: u64 = 25;
-
-/// The header that gives a slow sum time enough on a machine that does much else: inference yields to everything.
-pub const PATIENTLY: (&str, &str) = ("x-request-timeout-ms", "60000");
 
 /// What is to be added, and how slowly.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +42,12 @@ impl Addends {
     pub fn slowly(self, about: Duration) -> Self {
         let rounds = u64::try_from(about.as_millis()).unwrap_or(u64::MAX).saturating_mul(ROUNDS_PER_MS);
         Self { rounds: i64::try_from(rounds).ok(), ..self }
+    }
+
+    /// For the model `slow-add`, which runs until the call is cancelled.
+    #[must_use]
+    pub fn endlessly(self) -> Self {
+        self.slowly(Duration::from_secs(3600))
     }
 
     const fn model(&self) -> &'static str {
@@ -155,7 +158,7 @@ pub async fn add_by_quic(client: &Client, addends: Addends) -> Result<Added, Cal
     if let Some(rounds) = addends.rounds {
         request = request.input("rounds", &[1], &[rounds]);
     }
-    let answer = request.send().await?;
+    let answer = request.deadline(DEADLINE).send().await?;
     let right = answer.output("sum").is_ok_and(|sum| addends.is_sum(sum.bytes()));
     Ok(Added { right, node: answer.node, attempts: answer.attempts })
 }

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{Added, Addends, Http, PATIENCE, PATIENTLY, eventually};
+use crate::{Added, Addends, eventually};
 use caller::{Caller, Failure};
 
 /// Between two calls of one caller. With less, the callers of the stories that run side by side fill the cores, and the
@@ -144,7 +144,7 @@ impl Load {
     pub fn of_slow_adds_at(gateways: &[SocketAddr], callers: usize, about: Duration) -> Self {
         let mut load = Self::new();
         for gateway in gateways {
-            let caller = || Caller::Http { http: Http::new(*gateway), header: Some(owned(PATIENTLY)) };
+            let caller = || Caller::http(*gateway, None);
             (0..callers).for_each(|_| load.add(caller(), Manner { slowly: Some(about), ..BRISKLY }));
         }
         load
@@ -212,7 +212,7 @@ impl Load {
 
     /// Waits until `wanted` holds.
     pub async fn until(&self, what: &str, wanted: impl Fn(&Tally) -> bool) {
-        eventually(what, PATIENCE, async || {
+        eventually(what, async || {
             let tally = self.tally();
             if wanted(&tally) { Ok(()) } else { Err(format!("{tally:?}")) }
         })
@@ -221,7 +221,7 @@ impl Load {
 
     /// Waits until `wanted` holds of the ledger.
     pub async fn until_sums(&self, what: &str, wanted: impl Fn(&Sums) -> bool) {
-        eventually(what, PATIENCE, async || {
+        eventually(what, async || {
             let sums = self.ledger.sums(Instant::now());
             if wanted(&sums) { Ok(()) } else { Err(format!("{sums}\n{:?}", self.ledger.complaints())) }
         })
@@ -256,10 +256,6 @@ impl Load {
         assert!(amiss == 0, "{sums}\n{:?}", self.ledger.complaints());
         self.tally()
     }
-}
-
-fn owned((name, value): (&'static str, &str)) -> (&'static str, String) {
-    (name, value.to_owned())
 }
 
 fn ended(outcome: &Result<Added, Failure>) -> Ended {

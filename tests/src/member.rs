@@ -5,7 +5,6 @@ use std::{
     net::SocketAddr,
     path::Path,
     process::{Command, ExitStatus},
-    time::Duration,
 };
 
 use lineside_lab::{Process, Usage};
@@ -13,7 +12,9 @@ use lineside_member::AddressFile;
 use lineside_wire::NodeId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
-use crate::{Plan, eventually, library, lineside, reserved_address, service::run_as_service};
+use crate::{
+    Plan, eventually, library, lineside, reserved_address, service::run_as_service, timeouts::patient_command,
+};
 
 /// How a process ended.
 #[derive(Clone, Debug)]
@@ -59,12 +60,11 @@ pub(crate) struct Surroundings<'a> {
 
 /// The command that starts a member as planned.
 pub(crate) fn command(plan: &Plan, around: &Surroundings<'_>) -> Command {
-    let mut command = lineside_lab::command(plan.binary.as_deref().unwrap_or_else(|| lineside()));
+    let mut command = patient_command(plan.binary.as_deref().unwrap_or_else(|| lineside()));
     let seeds = around.seeds.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let defaults = [
         ("member.name", plan.name.clone()),
         ("member.listen", reserved_address().to_string()),
-        ("member.preset", "fast".to_owned()),
         ("member.mdns", plan.mdns.to_string()),
         ("member.seeds", if plan.mdns { String::new() } else { seeds }),
         ("node.models", around.models.display().to_string()),
@@ -74,7 +74,7 @@ pub(crate) fn command(plan: &Plan, around: &Surroundings<'_>) -> Command {
         ("gateway.shards", "1".to_owned()),
         ("log.format", "human".to_owned()),
     ];
-    let mut settings: BTreeMap<_, _> = defaults.into_iter().collect();
+    let mut settings: BTreeMap<_, _> = defaults.into_iter().chain(plan.timeouts.settings()).collect();
     if plan.binary.is_none() {
         // A story says which node has which models. Earlier releases do not know the setting.
         settings.insert("node.share", "false".to_owned());
@@ -193,9 +193,9 @@ impl Member {
     }
 
     /// Waits until its log holds all of `texts` in one line, and gives the line.
-    pub async fn logs(&self, within: Duration, texts: &[&str]) -> String {
+    pub async fn logs(&self, texts: &[&str]) -> String {
         let what = format!("{} logs {texts:?}", self.plan.name);
-        eventually(&what, within, async || {
+        eventually(&what, async || {
             let log = self.log();
             let line = log.lines().find(|line| texts.iter().all(|text| line.contains(text)));
             line.map(str::to_owned).ok_or_else(|| "no such line".to_owned())
@@ -248,9 +248,9 @@ impl Member {
     }
 
     /// Waits for its end.
-    pub async fn ended(&mut self, within: Duration) -> ExitStatus {
+    pub async fn ended(&mut self) -> ExitStatus {
         let what = format!("{} ends", self.plan.name);
-        eventually(&what, within, async || self.process.ended().ok_or_else(|| "it runs".to_owned())).await
+        eventually(&what, async || self.process.ended().ok_or_else(|| "it runs".to_owned())).await
     }
 
     /// Whether it still runs.

@@ -7,8 +7,10 @@ use std::{
 
 use lineside_wire::Role;
 
-/// A member before it runs. What it does not say is the same for all members of a story: 127.0.0.1, free ports, the
-/// fast preset, one session, one shard, found by a seed.
+use crate::timeouts::Timeouts;
+
+/// A member before it runs. What it does not say is the same for all members of a story: 127.0.0.1, free ports,
+/// patient timeouts, one session, one shard, found by a seed.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub(crate) name: String,
@@ -16,6 +18,7 @@ pub struct Plan {
     pub(crate) role: Role,
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) flags: Vec<String>,
+    pub(crate) timeouts: Timeouts,
     pub(crate) mdns: bool,
     pub(crate) data: Option<PathBuf>,
     /// Begins in an empty directory, with a token.
@@ -42,6 +45,7 @@ impl Plan {
             role,
             settings: Vec::new(),
             flags: Vec::new(),
+            timeouts: Timeouts::Patient,
             mdns: false,
             data: None,
             joins: false,
@@ -92,6 +96,13 @@ impl Plan {
         self
     }
 
+    /// Has short timeouts, for a test in which it must detect a dead or silent peer.
+    #[must_use]
+    pub fn detecting(mut self) -> Self {
+        self.timeouts = Timeouts::Detecting;
+        self
+    }
+
     /// Adds a flag of the command line.
     #[must_use]
     pub fn flag(mut self, flag: &str) -> Self {
@@ -120,11 +131,10 @@ impl Plan {
         self
     }
 
-    /// Runs as a user of its own, as a service does, while commands on its machine run as root. Where the tests do not run
-    /// as root there is one user for both.
+    /// Runs as a user of its own, as a service does, while commands on its machine run as root. Needs root.
     #[must_use]
     pub fn as_service(mut self) -> Self {
-        self.service = rustix::process::geteuid().is_root();
+        self.service = true;
         self
     }
 

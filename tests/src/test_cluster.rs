@@ -16,6 +16,7 @@ use std::{
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, IDENTITY_DIRECTORY, Identity, Subject};
 use lineside_client::Client;
 use lineside_lab::relay::Relay;
+use lineside_mesh::testing::set_patient;
 use lineside_wire::{
     ClusterId, Empty, MemberRow, MembersResult, ModelState, NodeId, Role, method, wall_clock,
 };
@@ -26,6 +27,7 @@ use crate::{
     Ended, Http, Load, Member, Outsider, PATIENCE, Plan, Tally, eventually, lineside,
     member::{Surroundings, command, in_shell},
     slot::Slot,
+    timeouts::{patient_command, patient_tries},
 };
 
 /// A cluster and all that it needs, in a directory of its own. Members are killed when it is dropped.
@@ -48,7 +50,7 @@ impl TestCluster {
         Self::make(models, Slot::shared())
     }
 
-    /// The same, while no other cluster runs: for stories whose numbers depend on the cores.
+    /// The same, while no other cluster runs: for tests with `#[ignore = "needs the machine alone"]`.
     pub async fn alone(models: &[&str]) -> Self {
         Self::make(models, Slot::exclusive())
     }
@@ -67,7 +69,16 @@ impl TestCluster {
         cluster
     }
 
+    /// The same with [short timeouts](Plan::detecting).
+    pub async fn detecting<const N: usize>(names: [&str; N]) -> Self {
+        let mut cluster = Self::empty(&["add"]).await;
+        let nodes = names.into_iter().map(Plan::node);
+        cluster.start_all(nodes.chain([Plan::gateway("gateway")]).map(Plan::detecting)).await;
+        cluster
+    }
+
     fn make(models: &[&str], slot: Slot) -> Self {
+        set_patient(true);
         let home = tempfile::Builder::new().prefix("lineside-story-").tempdir().expect("a directory");
         let authority = Authority::create(&home.path().join(AUTHORITY_DIRECTORY), "floor", wall_clock());
         let authority = authority.expect("a fresh directory takes an authority");
@@ -164,7 +175,7 @@ impl TestCluster {
 
     /// Runs another command of the binary in a data directory.
     pub async fn lineside_in(&self, data: &Path, arguments: &[&str]) -> Ended {
-        let mut command = lineside_lab::command(lineside());
+        let mut command = patient_command(lineside());
         command.args(arguments).arg("--data-dir").arg(data);
         run(command).await
     }
@@ -258,7 +269,10 @@ impl TestCluster {
     pub async fn client(&mut self, at: &[&str]) -> Client {
         let identity = self.identity(Role::Client);
         let addresses = at.iter().map(|name| self.member(name).address());
-        Client::connect(identity, addresses).await.expect("a member takes the client")
+        Client::connect(identity, addresses)
+            .await
+            .expect("a member takes the client")
+            .with_tries(patient_tries())
     }
 
     /// Callers of `add` at the gateway: so many over HTTP with binary tensors, and so many over QUIC.
@@ -285,7 +299,7 @@ impl TestCluster {
         wanted: impl Fn(&MemberRow) -> bool,
     ) -> MemberRow {
         let node = self.member(whom).node();
-        eventually(&format!("{by} sees that {whom} {what}"), PATIENCE, async || {
+        eventually(&format!("{by} sees that {whom} {what}"), async || {
             let rows = self.seen_by(by).await?.members;
             let row = rows.into_iter().find(|row| row.node == node).ok_or("it is not listed")?;
             if wanted(&row) { Ok(row) } else { Err(format!("{row:?}")) }
@@ -300,7 +314,7 @@ impl TestCluster {
             .iter_mut()
             .filter_map(|(name, member)| member.takes_part().then(|| name.clone()))
             .collect();
-        eventually("the cluster is formed", PATIENCE, async || {
+        eventually("the cluster is formed", async || {
             for name in &running {
                 self.knows(name, &running).await.map_err(|reason| format!("{name}: {reason}"))?;
             }

@@ -8,10 +8,11 @@ use std::{
 };
 
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority};
+use lineside_mesh::testing::set_patient;
 use lineside_wire::Role;
 
 use super::{TestCluster, copy_model, identity_of};
-use crate::{Member, Outsider, PATIENCE, Plan, Slot, member::Surroundings};
+use crate::{Member, Outsider, Plan, Slot, member::Surroundings};
 
 /// What a line to paste has before its token.
 const BEFORE_TOKEN: &str = " --join ";
@@ -19,6 +20,7 @@ const BEFORE_TOKEN: &str = " --join ";
 impl TestCluster {
     /// A cluster that its first member makes by itself, in an empty data directory. That member holds the authority's key.
     pub async fn founded(models: &[&str], founder: Plan) -> Self {
+        set_patient(true);
         let slot = Slot::shared();
         let home = tempfile::Builder::new().prefix("lineside-story-").tempdir().expect("a directory");
         let repository = home.path().join("models");
@@ -69,7 +71,7 @@ impl TestCluster {
 impl Member {
     /// The token in the line to paste that a first start prints.
     pub async fn printed_token(&self) -> String {
-        let line = self.logs(PATIENCE, &["lineside up --join ls1."]).await;
+        let line = self.logs(&["lineside up --join ls1."]).await;
         token_of(&line).expect("a token").to_owned()
     }
 }

@@ -51,8 +51,8 @@ fn check(seed: u64) -> Result<Summary, String> {
     })
 }
 
-/// The default. `just check-all` runs ten times as many.
-const SEEDS: Range<u64> = 0..200;
+/// The default. `just check` goes on to 200, and `just check-all` to 2,000.
+const SEEDS: Range<u64> = 0..50;
 
 fn seeds() -> Range<u64> {
     let Ok(text) = env::var("LINESIDE_SIM_SEEDS") else { return SEEDS };
@@ -62,9 +62,16 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
-    // It keeps two cores busy, which a test that needs the machine alone must not see.
-    let _slot = lineside_tests::Slot::shared();
-    let seeds = seeds();
+    check_all(seeds());
+}
+
+#[test]
+#[ignore = "a long run"]
+fn no_rule_is_broken_in_further_seeds() {
+    check_all(SEEDS.end..200);
+}
+
+fn check_all(seeds: Range<u64>) {
     let next = AtomicU64::new(seeds.start);
     let failed = AtomicBool::new(false);
     let worker = || {
@@ -104,11 +111,11 @@ fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
 
 #[test]
 fn one_seed_is_told_in_full() {
-    let Ok(seed) = env::var("LINESIDE_SIM_SEED") else { return };
+    let seed = env::var("LINESIDE_SIM_SEED").unwrap_or_else(|_| "0".to_owned());
     let plan = Plan::of(seed.parse().expect("LINESIDE_SIM_SEED is a number"));
     let (result, trace) = run(plan.clone(), true);
-    writeln!(std::io::stderr(), "{plan:#?}\n{}", world::tail(&trace, usize::MAX)).unwrap();
-    writeln!(std::io::stderr(), "{result:?}").unwrap();
+    eprintln!("{plan:#?}\n{}", world::tail(&trace, usize::MAX));
+    eprintln!("{result:?}");
     assert!(result.is_ok(), "a rule is broken: {result:?}");
 }
 

@@ -1,6 +1,9 @@
 //! A daily budget that three gateways share, with a second cluster as their upstream.
 
-use std::{fs, time::SystemTime};
+use std::{
+    fs,
+    time::{Duration, SystemTime},
+};
 
 use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_http, eventually};
 
@@ -16,13 +19,13 @@ async fn send(cluster: &TestCluster, gateway: &str) -> Result<(), String> {
 async fn spend(cluster: &TestCluster, gateway: &str, requests: usize) {
     for request in 1..=requests {
         let what = format!("{gateway} admits request {request} of {requests}");
-        eventually(&what, PATIENCE, async || send(cluster, gateway).await).await;
+        eventually(&what, async || send(cluster, gateway).await).await;
     }
 }
 
 async fn assert_spent(cluster: &TestCluster) {
     for gateway in GATEWAYS {
-        eventually(&format!("{gateway} finds the budget spent"), PATIENCE, async || {
+        eventually(&format!("{gateway} finds the budget spent"), async || {
             let rejection = send(cluster, gateway).await.expect_err("the budget is not exceeded");
             if rejection.contains("00:00 UTC") { Ok(()) } else { Err(rejection) }
         })
@@ -32,12 +35,10 @@ async fn assert_spent(cluster: &TestCluster) {
 
 /// A new day in the middle of the story would bring a new budget.
 async fn avoid_midnight() {
-    let margin = PATIENCE * 2;
-    eventually("midnight has passed", margin * 2, async || {
-        let left = 86_400 - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() % 86_400;
-        if left > margin.as_secs() { Ok(()) } else { Err(format!("{left} s to go")) }
-    })
-    .await;
+    let left = 86_400 - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() % 86_400;
+    if left <= 2 * PATIENCE.as_secs() {
+        tokio::time::sleep(Duration::from_secs(left)).await;
+    }
 }
 
 #[tokio::test]
@@ -64,14 +65,14 @@ async fn three_gateways_use_exactly_one_budget_through_crashes_and_restarts() {
     cluster.restart("weld").await;
 
     // What was borrowed ahead outlasts the holder.
-    eventually("paint has borrowed", PATIENCE, async || {
+    eventually("paint has borrowed", async || {
         let ledgers =
             fs::read_to_string(cluster.member("paint").data().join("state/budgets")).unwrap_or_default();
         if ledgers.contains("\"borrowed\":{\"") { Ok(()) } else { Err(ledgers) }
     })
     .await;
     cluster.member("press").terminate();
-    cluster.member_mut("press").ended(PATIENCE).await;
+    cluster.member_mut("press").ended().await;
     spend(&cluster, "paint", 3).await;
     cluster.restart("press").await;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, WrongClock, add_by_http, eventually};
+use lineside_tests::{Addends, Plan, TestCluster, WrongClock, add_by_http, eventually};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -17,7 +17,7 @@ async fn a_board_that_starts_in_1970_takes_part_and_says_so_once() {
 
     let mut http = cluster.http("gateway");
     let weld = cluster.member("weld").node();
-    eventually("the board answers", PATIENCE, async || {
+    eventually("the board answers", async || {
         let added =
             add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.map_err(|error| error.to_string())?;
         let added = Addends::new(2.0, 3.0).read(&added)?;
@@ -41,11 +41,11 @@ async fn a_board_that_starts_in_1970_joins_with_a_line() {
 #[tokio::test]
 async fn a_member_whose_clock_jumped_ahead_is_back_as_soon_as_it_is_set_right() {
     // Nobody here has the authority's key.
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld"]).await;
     let clock = WrongClock::ahead(&cluster.path("."), 30 * DAY);
     cluster.member_mut("weld").kill();
     cluster.restart_as("weld", |plan| clock.on(plan)).await;
-    cluster.member("weld").logs(PATIENCE, &["WARN", "expired", "clock"]).await;
+    cluster.member("weld").logs(&["WARN", "expired", "clock"]).await;
     cluster.sees("press", "weld", "takes no part", |row| row.state != "alive").await;
 
     clock.set_right();
@@ -60,7 +60,7 @@ async fn a_member_whose_clock_is_a_month_ahead_goes_by_the_time_of_the_authority
     cluster.member_mut("weld").kill();
     cluster.restart_as("weld", |plan| clock.on(plan)).await;
     cluster.formed().await;
-    cluster.member("weld").logs(PATIENCE, &["WARN", "set the clock"]).await;
+    cluster.member("weld").logs(&["WARN", "set the clock"]).await;
     let month = |ms: i64| ms.abs_diff(30 * 24 * 3_600_000) < 60_000;
     cluster.sees("office", "weld", "is a month ahead", |row| row.clock_ahead_ms.is_some_and(month)).await;
     let told = cluster.lineside("office", &["status"]).await;
@@ -93,10 +93,7 @@ async fn a_clock_that_differs_is_shown_and_named_once_until_it_is_set_right() {
 
     let near = |ms: i64| (1_790_000..=1_810_000).contains(&ms);
     cluster.sees("press", "weld", "is half an hour ahead", |row| row.clock_ahead_ms.is_some_and(near)).await;
-    cluster
-        .member("press")
-        .logs(PATIENCE, &["WARN", "clock", &cluster.member("weld").node().to_string()])
-        .await;
+    cluster.member("press").logs(&["WARN", "clock", &cluster.member("weld").node().to_string()]).await;
     let told = cluster.lineside("press", &["status"]).await;
     assert!(told.stdout.contains("clock"), "{told:?}");
 

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use lineside_tests::{Addends, Http, PATIENCE, Plan, TestCluster, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ const FLOOD: Duration = Duration::from_secs(5);
 
 /// Waits until the status, which stays healthy, has warnings about rate limits that all hold this text, or none.
 async fn warns(cluster: &TestCluster, text: Option<&str>) {
-    eventually(&format!("the warning {text:?}"), PATIENCE, async || {
+    eventually(&format!("the warning {text:?}"), async || {
         let ended = cluster.lineside("east", &["status", "-o", "json"]).await;
         let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr.clone())?;
         let all = status["diagnostics"].as_array().unwrap();
@@ -80,7 +80,7 @@ async fn three_gateways_admit_the_limit_once_and_one_that_takes_no_part_is_a_war
     // The bound assumes reports within a second, so a flood during which the machine stalled is repeated by a new
     // client. Gateways that share nothing fail every time.
     let mut floods = 0;
-    eventually("a flood stays within the bound", PATIENCE, async || {
+    eventually("a flood stays within the bound", async || {
         floods += 1;
         flood(&mut gateways, &format!("flood-{floods}")).await
     })

@@ -15,7 +15,7 @@ fn json(ended: &Ended) -> Value {
 
 #[tokio::test]
 async fn members_lists_everybody_the_dead_too() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld"]).await;
     cluster.member_mut("weld").kill();
     cluster.sees("gateway", "weld", "is down", |row| row.state == "down").await;
 
@@ -52,7 +52,7 @@ async fn an_unoptimised_binary_says_so_once_beside_its_times() {
 
 #[tokio::test]
 async fn status_says_by_its_exit_code_how_the_cluster_is() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld"]).await;
     let well = cluster.lineside("gateway", &["status"]).await;
     assert_eq!(well.code, Some(OK), "{well:?}");
 
@@ -71,7 +71,7 @@ async fn status_says_by_its_exit_code_how_the_cluster_is() {
 async fn a_command_where_no_member_runs_says_what_to_do() {
     let mut cluster = TestCluster::with_nodes(["press"]).await;
     cluster.member("press").terminate();
-    cluster.member_mut("press").ended(lineside_tests::PATIENCE).await;
+    cluster.member_mut("press").ended().await;
     let nobody = cluster.lineside("press", &["members"]).await;
     nobody.assert_failed(UNREACHABLE, &["no member runs with this data directory", "--connect"]);
 }
@@ -104,7 +104,7 @@ async fn models_are_listed_unloaded_and_loaded_by_those_who_may() {
         let change = ["models", verb, "add", "--identity", admin.to_str().unwrap()];
         let changed = cluster.lineside("gateway", &change).await;
         assert_eq!(changed.code, Some(OK), "{changed:?}");
-        lineside_tests::eventually(wanted, lineside_tests::PATIENCE, async || {
+        lineside_tests::eventually(wanted, async || {
             let list = cluster.lineside("gateway", &["models", "-o", "json"]).await;
             let state = state(&json(&list), "add");
             if state == Some(wanted.into()) { Ok(()) } else { Err(list.stdout) }

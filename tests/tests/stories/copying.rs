@@ -1,12 +1,9 @@
 //! Models go from machine to machine by themselves: each serves what one of them has, and what was pushed to any.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
-use lineside_tests::{PATIENCE, Plan, TestCluster, eventually, released};
+use lineside_tests::{Plan, Release, TestCluster, eventually};
 use serde_json::Value;
-
-/// How long a machine may take to copy, try and load small models on busy cores.
-const COPIED_WITHIN: Duration = Duration::from_secs(120);
 
 /// A node that shares its models, with a repository of its own in which there is nothing yet.
 pub(crate) fn empty(cluster: &TestCluster, name: &str) -> Plan {
@@ -18,7 +15,7 @@ pub(crate) fn empty(cluster: &TestCluster, name: &str) -> Plan {
 /// Waits until a machine serves exactly these versions of a model by itself.
 pub(crate) async fn serves(cluster: &TestCluster, name: &str, model: &str, versions: &[u64]) {
     let node = cluster.member(name).node();
-    eventually(&format!("{name} serves {model} {versions:?}"), COPIED_WITHIN, async || {
+    eventually(&format!("{name} serves {model} {versions:?}"), async || {
         let rows = cluster.seen_by(name).await?.members;
         let own = rows.into_iter().find(|row| row.node == node).and_then(|row| row.member);
         let models = own.ok_or("it says nothing of itself")?.models;
@@ -45,7 +42,7 @@ async fn a_machine_that_joins_with_nothing_serves_what_the_others_have() {
     // What was copied outlives the machine that it came from, and a restart.
     cluster.member_mut("press").kill();
     cluster.member("weld").terminate();
-    cluster.member_mut("weld").ended(PATIENCE).await;
+    cluster.member_mut("weld").ended().await;
     cluster.restart_as("weld", |plan| plan).await;
     serves(&cluster, "weld", "add", &[1]).await;
     serves(&cluster, "weld", "color", &[1]).await;
@@ -172,8 +169,9 @@ async fn a_language_model_of_llama_cpp_is_pushed_to_one_machine_and_writes_on_al
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn a_member_of_an_earlier_release_goes_on_among_those_that_copy() {
-    let Some(release) = released() else { return };
+    let release = &Release::First.binary();
     let mut cluster = TestCluster::empty(&["add"]).await;
     cluster.start(Plan::up("press").run_by(Some(release))).await;
     for name in ["weld", "paint"] {
@@ -191,7 +189,7 @@ async fn a_member_of_an_earlier_release_goes_on_among_those_that_copy() {
     serves(&cluster, "paint", "add", &[2]).await;
     serves(&cluster, "press", "add", &[1]).await;
     let mut http = cluster.http("press");
-    eventually("the gateway of press knows both", PATIENCE, async || {
+    eventually("the gateway of press knows both", async || {
         let model = http.get("/v2/models/add").await.map_err(|error| error.to_string())?;
         if model.text().contains("[\"1\",\"2\"]") { Ok(()) } else { Err(model.text()) }
     })

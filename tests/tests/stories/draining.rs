@@ -61,7 +61,7 @@ impl TwoGateways {
 
     pub(crate) async fn answers(&self, more: u64) {
         let wanted = self.answered.load(Ordering::Relaxed) + more;
-        eventually("more answers by either gateway", PATIENCE, async || {
+        eventually("more answers by either gateway", async || {
             let answered = self.answered.load(Ordering::Relaxed);
             if wanted <= answered { Ok(()) } else { Err(format!("{answered} of {wanted}")) }
         })
@@ -102,7 +102,7 @@ async fn every_node_and_every_gateway_is_restarted_under_load_and_no_request_fai
         quic.answers(20).await;
         takes_its_part(&quic, node).await;
         cluster.member(name).terminate();
-        let status = cluster.member_mut(name).ended(PATIENCE).await;
+        let status = cluster.member_mut(name).ended().await;
         assert_eq!(status.code(), Some(0), "{name}: {}", cluster.member(name).log());
         http.answers(20).await;
         cluster.restart(name).await;
@@ -129,7 +129,7 @@ async fn a_machine_is_drained_by_a_command_there_which_waits_until_it_has_left()
 
     let drained = cluster.lineside("weld", &["drain"]).await;
     assert_eq!((drained.code, drained.stdout.trim()), (Some(0), "weld has left"), "{}", drained.stderr);
-    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("weld").ended().await.code(), Some(0));
     cluster.sees("gateway", "weld", "has left", |row| row.state == "left").await;
     let log = cluster.member("weld").log();
     assert!(log.contains("told to leave (member.drain)") && log.contains("node weld"), "who asked: {log}");
@@ -142,7 +142,7 @@ async fn a_machine_is_drained_by_a_command_there_which_waits_until_it_has_left()
     refused.assert_failed(1, &["add version 1", "--force"]);
     let drained = cluster.lineside("press", &["drain", "--force", "--no-wait"]).await;
     assert_eq!(drained.code, Some(0), "{}", drained.stderr);
-    assert_eq!(cluster.member_mut("press").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("press").ended().await.code(), Some(0));
 }
 
 #[tokio::test]
@@ -169,7 +169,7 @@ async fn a_cordoned_node_gets_no_new_work_until_it_is_let_back_in_also_after_a_r
     assert!(after - before <= 4, "only what was on its way already: {before} then {after}");
 
     cluster.member("weld").terminate();
-    assert!(cluster.member_mut("weld").ended(PATIENCE).await.success());
+    assert!(cluster.member_mut("weld").ended().await.success());
     cluster.restart("weld").await;
     cluster.sees("gateway", "weld", "is cordoned still", is_cordoned).await;
     let back = load.tally().by(weld);
@@ -230,7 +230,7 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
     };
     assert_eq!(fault.code, lineside_wire::FaultCode::PermissionDenied);
     client.close().await;
-    cluster.member("weld").logs(PATIENCE, &["an operator's command was rejected", "gateway gateway"]).await;
+    cluster.member("weld").logs(&["an operator's command was rejected", "gateway gateway"]).await;
     let admin = cluster.identity(Role::Admin);
     let by_admin = Client::connect(admin, [cluster.member("press").address()]).await.unwrap();
     let gateway = cluster.member("gateway").node();
@@ -248,7 +248,7 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
     );
     let drained = cluster.lineside("press", &["drain", "weld"]).await;
     assert_eq!((drained.code, drained.stdout.trim()), (Some(0), "weld has left"), "{}", drained.stderr);
-    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("weld").ended().await.code(), Some(0));
     assert!(cluster.member("weld").log().contains("admin "), "by an admin made for it");
 }
 
@@ -271,14 +271,14 @@ async fn a_second_order_ends_a_member_at_once_and_its_calls_are_done_elsewhere()
     // The first signal after an order by a call is no second one.
     let told = cluster.lineside("weld", &["drain", "--no-wait"]).await;
     assert_eq!(told.code, Some(0), "{}", told.stderr);
-    cluster.member("weld").logs(PATIENCE, &["draining: running requests finish"]).await;
+    cluster.member("weld").logs(&["draining: running requests finish"]).await;
     load.answers(2).await;
-    assert_eq!(cluster.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("weld").ended().await.code(), Some(0));
 
     cluster.restart("weld").await;
     cluster.formed().await;
     // Held up by a call that is longer than the story waits: only the second order ends it now.
-    let endless = Addends::new(1.0, 2.0).slowly(Duration::from_secs(20));
+    let endless = Addends::new(1.0, 2.0).endlessly();
     // Past the gateway, which could give it to press.
     let outsider = Outsider::new(cluster.identity(Role::Node));
     let weld = cluster.member("weld").address();
@@ -297,8 +297,8 @@ async fn a_second_order_ends_a_member_at_once_and_its_calls_are_done_elsewhere()
         let leaves = |row: &MemberRow| row.member.as_ref().is_some_and(|state| state.draining);
         cluster.sees("gateway", "weld", "is leaving", leaves).await;
         cluster.member("weld").terminate();
-        cluster.member("weld").logs(PATIENCE, &["stopped at once"]).await;
-        let status = cluster.member_mut("weld").ended(PATIENCE).await;
+        cluster.member("weld").logs(&["stopped at once"]).await;
+        let status = cluster.member_mut("weld").ended().await;
         assert_eq!(status.code(), Some(1));
     };
     tokio::select! {
@@ -338,7 +338,7 @@ async fn a_supervisor_hears_that_a_member_is_ready_lives_reads_its_settings_and_
     cluster.member("press").terminate();
     hears(&socket, &mut heard, "STOPPING=1").await;
     assert!(heard.iter().any(|line| line.starts_with("EXTEND_TIMEOUT_USEC=")));
-    assert_eq!(cluster.member_mut("press").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("press").ended().await.code(), Some(0));
 }
 
 /// Listens until a line begins like this; keeps all that it hears.
@@ -365,7 +365,7 @@ async fn a_node_that_is_told_to_end_finishes_its_slow_calls_and_has_left() {
     let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 2, Duration::from_millis(300));
     cluster.sees("gateway", "weld", "is busy", is_busy).await;
     cluster.member("weld").terminate();
-    let status = cluster.member_mut("weld").ended(PATIENCE).await;
+    let status = cluster.member_mut("weld").ended().await;
     assert_eq!(status.code(), Some(0), "{}", cluster.member("weld").log());
     let log = cluster.member("weld").log();
     assert!(log.contains("left the cluster") && !log.contains("not all running requests finished"), "{log}");
@@ -390,7 +390,7 @@ async fn a_gateway_tells_check_by_check_whether_it_is_ready() {
         )
     );
     cluster.lineside("press", &["cordon", "--force"]).await;
-    eventually("nobody takes work", PATIENCE, async || {
+    eventually("nobody takes work", async || {
         let answer = http.get("/readyz?verbose").await.map_err(|error| error.to_string())?;
         let text = answer.text();
         let is_so = answer.status == 503 && text.contains("[-]nodes failed: none of the 1 known nodes");

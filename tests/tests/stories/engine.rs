@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use lineside_client::Client;
-use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use lineside_wire::{MemberRow, ModelState};
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::Instant};
@@ -11,7 +11,7 @@ use tokio::{task::JoinSet, time::Instant};
 const SUM: Addends = Addends::new(2.0, 3.0);
 
 /// Longer than any story waits.
-const AN_AGE: Duration = Duration::from_secs(20);
+const AN_AGE: Duration = Duration::from_secs(3600);
 
 /// A node that looks after its models folder, and takes what has not changed for a moment.
 fn watching(name: &str) -> Plan {
@@ -39,7 +39,7 @@ async fn answering(http: &mut Http) -> Result<String, String> {
 }
 
 async fn until_answered_by(http: &mut Http, version: &str) {
-    eventually(&format!("version {version} answers"), PATIENCE, async || {
+    eventually(&format!("version {version} answers"), async || {
         let by = answering(http).await?;
         if by == version { Ok(()) } else { Err(format!("version {by} answers")) }
     })
@@ -84,7 +84,7 @@ async fn a_broken_version_does_not_take_over_and_says_why() {
     let load = cluster.load(4, 4).await;
     let half = the_model(&cluster);
     put(&cluster, 2, &half[..half.len() / 2]);
-    eventually("every node says what is wrong with version 2", PATIENCE, async || {
+    eventually("every node says what is wrong with version 2", async || {
         let said = said_of(&cluster, 2).await?;
         let is_refused = |said: &Option<(ModelState, String)>| {
             said.as_ref().is_some_and(|(state, why)| *state == ModelState::Unavailable && !why.is_empty())
@@ -131,8 +131,7 @@ async fn statistics(http: &mut Http) -> Value {
 #[tokio::test]
 async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     const CALLS: u32 = 1_000;
-    // A node without CPU looks stalled: its calls are then repeated, and the queue has more than these.
-    let mut cluster = TestCluster::alone(&["slow-add"]).await;
+    let mut cluster = TestCluster::empty(&["slow-add"]).await;
     let press = Plan::node("press").set("node.queue_max", 2 * CALLS);
     cluster.start_all([Plan::gateway("gateway"), press]).await;
     let client = cluster.client(&["gateway"]).await;
@@ -150,9 +149,9 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     until_it_holds(&cluster, "press", 1, 0).await;
     runs.shutdown().await;
     until_it_holds(&cluster, "press", 0, 0).await;
-    assert!(begun.elapsed() < AN_AGE / 2, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     let mut http = cluster.http("gateway");
-    eventually("each call is counted as cancelled", PATIENCE, async || {
+    eventually("each call is counted as cancelled", async || {
         let done = statistics(&mut http).await;
         let counts = [&done["success"]["count"], &done["cancel"]["count"], &done["stopped"]];
         if counts == [&json!(0), &json!(CALLS + 1), &json!(1)] { Ok(()) } else { Err(done.to_string()) }
@@ -164,10 +163,11 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn what_cannot_be_done_in_time_is_not_begun() {
     /// The limit of a call, and how long after its arrival the answer may come at the latest.
     const WITHIN: (&str, Duration) = ("50", Duration::from_millis(100));
-    let mut cluster = TestCluster::empty(&["slow-add"]).await;
+    let mut cluster = TestCluster::alone(&["slow-add"]).await;
     cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
     let client = cluster.client(&["gateway"]).await;
     let mut blocker = JoinSet::new();
@@ -178,7 +178,7 @@ async fn what_cannot_be_done_in_time_is_not_begun() {
     let before = statistics(&mut http).await;
     let half_a_second = SUM.slowly(Duration::from_millis(500));
     // On a machine that does much else the node's word may come too late, and the gateway cannot tell then.
-    eventually("an answer in time that tells that nothing was run", PATIENCE, async || {
+    eventually("an answer in time that tells that nothing was run", async || {
         let begun = Instant::now();
         let limit = [("x-request-timeout-ms", WITHIN.0)];
         let answer =
@@ -199,6 +199,7 @@ async fn what_cannot_be_done_in_time_is_not_begun() {
 }
 
 #[tokio::test]
+#[ignore = "a long run"]
 async fn memory_comes_back_when_models_go() {
     /// Cycles after which the memory is taken for the first and for the second time.
     const CYCLES: [usize; 2] = [20, 180];
@@ -221,7 +222,7 @@ async fn memory_comes_back_when_models_go() {
     let [first, second] = taken[..] else { unreachable!() };
     assert!(second < first + first / 10, "{first} bytes after 20 cycles, {second} after 200");
     let quickly = SUM.slowly(Duration::from_millis(1));
-    let answer = add_by_http(&mut cluster.http("press"), quickly, &[PATIENTLY]).await.unwrap();
+    let answer = add_by_http(&mut cluster.http("press"), quickly, &[]).await.unwrap();
     assert!(quickly.read(&answer).unwrap().right);
 }
 
@@ -258,7 +259,7 @@ async fn a_model_that_nobody_asked_for_is_loaded_by_its_first_call() {
     let mut http = cluster.http("gateway");
     assert_eq!(answering(&mut http).await.unwrap(), "1");
     // One is enough: the other keeps its memory until there is need of it.
-    eventually("one node has loaded it", PATIENCE, async || {
+    eventually("one node has loaded it", async || {
         let said = said_of(&cluster, 1).await?;
         let loaded = said.iter().filter(|said| !waits(said)).count();
         if loaded == 1 { Ok(()) } else { Err(format!("{said:?}")) }
@@ -267,6 +268,7 @@ async fn a_model_that_nobody_asked_for_is_loaded_by_its_first_call() {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn a_node_whose_cores_all_compute_answers_a_ping() {
     let mut cluster = TestCluster::alone(&["slow-add"]).await;
     cluster.start_all([Plan::gateway("gateway"), Plan::node("press").set("node.sessions", "auto")]).await;
@@ -294,7 +296,7 @@ async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_t
     cluster.start(Plan::up("press").set("node.control", "watch").set("node.settle", "200ms")).await;
     let mut http = cluster.http("press");
     let until_ready_is = async |http: &mut Http, status: u16, says: &str| {
-        eventually(&format!("the gateway is {status}"), PATIENCE, async || {
+        eventually(&format!("the gateway is {status}"), async || {
             let answer = http.get("/readyz").await.map_err(|error| error.to_string())?;
             if answer.status == status && answer.text().contains(says) { Ok(()) } else { Err(answer.text()) }
         })
@@ -306,7 +308,7 @@ async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_t
 
     let away = cluster.path("away");
     fs::rename(cluster.models(), &away).unwrap();
-    eventually("status misses the repository", PATIENCE, async || {
+    eventually("status misses the repository", async || {
         let told = cluster.lineside("press", &["status"]).await;
         let is_told = told.code == Some(3) && told.stdout.contains("its model repository is gone");
         if is_told { Ok(()) } else { Err(format!("{told:?}")) }
@@ -314,7 +316,7 @@ async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_t
     .await;
     assert_eq!(add_by_http(&mut http, SUM, &[]).await.unwrap().status, 200, "loaded models keep serving");
     fs::rename(&away, cluster.models()).unwrap();
-    eventually("status is well", PATIENCE, async || {
+    eventually("status is well", async || {
         let told = cluster.lineside("press", &["status"]).await;
         if told.code == Some(0) { Ok(()) } else { Err(format!("{told:?}")) }
     })
@@ -361,7 +363,7 @@ async fn a_model_is_described_where_the_member_list_has_no_room_for_it() {
     let mut http = cluster.http("gateway");
     for number in 1..=MODELS {
         let path = format!("/v2/models/wide-{number}");
-        eventually(&format!("{path} is described"), PATIENCE, async || {
+        eventually(&format!("{path} is described"), async || {
             let metadata = http.get(&path).await.map_err(|error| error.to_string())?.json();
             let inputs = metadata["inputs"].as_array().map(Vec::len);
             if inputs == Some(INPUTS) { Ok(()) } else { Err(format!("{inputs:?} inputs")) }

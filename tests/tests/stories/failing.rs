@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic};
+use lineside_tests::{Addends, Plan, TestCluster, add_by_quic};
 use lineside_wire::Role;
 use tokio::time::sleep;
 
 #[tokio::test]
 async fn nothing_is_lost_when_one_of_three_nodes_is_killed_under_load() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld", "paint"]).await;
     let load = cluster.load(4, 4).await;
     let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
@@ -42,7 +42,7 @@ async fn a_killed_node_that_is_started_again_takes_its_part_again() {
 async fn nothing_is_lost_when_a_node_stands_still_for_a_while() {
     /// Less than the idle timeout of a connection: QUIC does not notice, callers do.
     const A_WHILE: Duration = Duration::from_millis(1500);
-    let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld", "paint"]).await;
     let load = cluster.load(4, 4).await;
     let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
@@ -86,7 +86,7 @@ async fn a_program_that_was_told_of_one_gateway_learns_of_the_other() {
 
 #[tokio::test]
 async fn without_any_node_the_gateway_says_so_and_comes_back_with_the_node() {
-    let mut cluster = TestCluster::with_nodes(["press"]).await;
+    let mut cluster = TestCluster::detecting(["press"]).await;
     let addends = Addends::new(2.0, 3.0);
     let mut http = cluster.http("gateway");
     cluster.member_mut("press").kill();
@@ -99,7 +99,7 @@ async fn without_any_node_the_gateway_says_so_and_comes_back_with_the_node() {
 
     cluster.restart("press").await;
     cluster.formed().await;
-    lineside_tests::eventually("the sum", PATIENCE, async || {
+    lineside_tests::eventually("the sum", async || {
         let answer = lineside_tests::add_by_http(&mut http, addends, &[]).await;
         addends.read(&answer.map_err(|error| error.to_string())?).map(|added| assert!(added.right))
     })

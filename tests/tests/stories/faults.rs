@@ -21,7 +21,7 @@ fn share(name: &str, before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>
 
 #[tokio::test]
 async fn nothing_is_lost_when_a_node_stands_still_for_three_and_for_ten_seconds() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld", "paint"]).await;
     let load = Load::per_second(50, cluster.member("gateway").http_address(), 10, None);
     let weld = cluster.member("weld").node();
     for seconds in [3, 10] {
@@ -34,6 +34,7 @@ async fn nothing_is_lost_when_a_node_stands_still_for_three_and_for_ten_seconds(
     load.answers_of(weld, 5).await;
     let tally = load.end().await;
     tally.assert_nothing_lost();
+    assert!(0 < tally.moved, "every call waited for the paused node");
     cluster.assert_ours(&tally);
 }
 
@@ -69,7 +70,7 @@ async fn a_node_that_hangs_and_keeps_saying_that_it_lives_is_left_alone_soon_and
     let mut cluster = TestCluster::empty(&["add"]).await;
     let good = ["press", "weld"].map(Plan::node);
     let bad = Plan::node("paint").serving("add-hangs", "add");
-    cluster.start_all(good.into_iter().chain([bad, Plan::gateway("gateway")])).await;
+    cluster.start_all(good.into_iter().chain([bad, Plan::gateway("gateway").detecting()])).await;
     let gateway = cluster.member("gateway").http_address();
     // Time for a second try, which is made when the first takes far longer than is usual here, and a second at least.
     let load = Load::per_second(60, gateway, 12, Some(Duration::from_secs(5)));
@@ -94,6 +95,7 @@ async fn a_node_that_hangs_and_keeps_saying_that_it_lives_is_left_alone_soon_and
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn three_gateways_share_four_nodes_by_their_speed() {
     const CALLS_OF_A_GATEWAY: usize = 4;
     /// Speeds, as calls in the time in which the slowest node makes one.

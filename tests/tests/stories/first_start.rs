@@ -3,8 +3,8 @@
 use std::{env::consts::ARCH, fs, path::Path};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY};
-use lineside_node::runtime::{SearchPaths, VERSION};
-use lineside_tests::{PATIENCE, Plan, TestCluster, library, lineside};
+use lineside_node::runtime::VERSION;
+use lineside_tests::{Plan, TestCluster, library, lineside};
 use lineside_wire::Role;
 
 const FAILURE: i32 = 1;
@@ -12,12 +12,8 @@ const FAILURE: i32 = 1;
 const STUBS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/stubs");
 
 #[tokio::test]
+#[ignore = "needs a system without ONNX Runtime"]
 async fn missing_runtime_is_installed_unless_named_or_under_systemd() {
-    let system = SearchPaths { system: SearchPaths::of_process(None).system, ..SearchPaths::default() };
-    if let Ok(found) = system.find() {
-        println!("not run: every member finds {}", found.path.display());
-        return;
-    }
     let mut cluster = TestCluster::empty(&["add"]).await;
     let fresh = Plan::node("press")
         .set("node.onnxruntime", "")
@@ -34,7 +30,7 @@ async fn missing_runtime_is_installed_unless_named_or_under_systemd() {
     cluster.fails(no_python).await.assert_failed(FAILURE, &["cannot be installed without Python"]);
 
     cluster.start_all([fresh]).await;
-    cluster.member("press").logs(PATIENCE, &["downloading ONNX Runtime"]).await;
+    cluster.member("press").logs(&["downloading ONNX Runtime"]).await;
     let sum = cluster.lineside("press", &["infer", "add", "-i", "a=[1]", "-i", "b=[2]"]).await;
     assert!(sum.stdout.contains("[3.0]"), "{sum:?}");
 }
@@ -46,16 +42,16 @@ async fn new_cluster_is_a_warning_only_in_a_used_data_directory() {
     cluster.start(Plan::node("first").in_directory(data.clone())).await;
     // A warning about the new cluster would come before the join command.
     cluster.member("first").printed_token().await;
-    cluster.member("first").logs(PATIENCE, &["no models yet"]).await;
+    cluster.member("first").logs(&["no models yet"]).await;
     assert!(!cluster.member("first").log().contains("WARN"));
 
     cluster.member("first").terminate();
-    cluster.member_mut("first").ended(PATIENCE).await;
+    cluster.member_mut("first").ended().await;
     for lost in [IDENTITY_DIRECTORY, AUTHORITY_DIRECTORY] {
         fs::remove_dir_all(data.join(lost)).unwrap();
     }
     cluster.start(Plan::node("second").in_directory(data).set("member.seeds", "")).await;
-    cluster.member("second").logs(PATIENCE, &["WARN", "a new cluster was created"]).await;
+    cluster.member("second").logs(&["WARN", "a new cluster was created"]).await;
 }
 
 #[tokio::test]
@@ -69,6 +65,6 @@ async fn joining_machine_says_that_it_fetches_models() {
         .run_by(Some(&Path::new(STUBS).join("on-terminal")))
         .env("STUB_BINARY", lineside().display());
     cluster.start(plan).await;
-    cluster.member("weld").logs(PATIENCE, &["models    fetching them from the cluster"]).await;
+    cluster.member("weld").logs(&["models    fetching them from the cluster"]).await;
     assert!(!cluster.member("weld").log().contains("none yet"));
 }

@@ -1,6 +1,6 @@
 //! How members find each other, and what they remember.
 
-use lineside_tests::{PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually};
 use lineside_wire::Role;
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn a_machine_that_starts_alone_is_ready_when_its_models_are() {
     let mut cluster = TestCluster::empty(&models).await;
     cluster.start(Plan::up("line")).await;
     let mut http = cluster.http("line");
-    eventually("the gateway is ready", PATIENCE, async || {
+    eventually("the gateway is ready", async || {
         let answer = http.get("/v2/health/ready").await.map_err(|error| error.to_string())?;
         if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
     })
@@ -52,7 +52,7 @@ async fn a_machine_that_starts_alone_is_ready_when_its_models_are() {
 
 #[tokio::test]
 async fn a_killed_node_stays_listed_and_comes_back_in_its_own_row() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut cluster = TestCluster::detecting(["press", "weld"]).await;
     let before = cluster.sees("gateway", "weld", "is alive", |row| row.state == "alive").await;
 
     cluster.member_mut("weld").kill();
@@ -73,7 +73,7 @@ async fn a_killed_node_stays_listed_and_comes_back_in_its_own_row() {
 async fn a_member_remembers_the_others_when_nobody_names_one() {
     let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
     cluster.member("weld").terminate();
-    cluster.member_mut("weld").ended(PATIENCE).await;
+    cluster.member_mut("weld").ended().await;
     cluster.sees("gateway", "weld", "has left", |row| row.state == "left").await;
     cluster.restart_as("weld", |plan| plan.set("member.seeds", "")).await;
     cluster.formed().await;
@@ -89,7 +89,7 @@ async fn a_member_that_is_alone_is_not_ready_and_says_why() {
 
     cluster.start(Plan::node("press")).await;
     let mut http = cluster.http("gateway");
-    eventually("the gateway is ready", PATIENCE, async || {
+    eventually("the gateway is ready", async || {
         let answer = http.get("/readyz").await.map_err(|error| error.to_string())?;
         if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
     })

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
-use lineside_tests::{Addends, Http, PATIENCE, Plan, TestCluster, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -31,11 +31,9 @@ async fn status_with(http: &mut Http, key: &str) -> u16 {
 }
 
 async fn until_status(http: &mut Http, key: &str, status: u16) {
-    eventually(&format!("the key is answered with {status}"), PATIENCE, async || {
-        match status_with(http, key).await {
-            got if got == status => Ok(()),
-            got => Err(format!("{got}")),
-        }
+    eventually(&format!("the key is answered with {status}"), async || match status_with(http, key).await {
+        got if got == status => Ok(()),
+        got => Err(format!("{got}")),
     })
     .await;
 }
@@ -66,7 +64,7 @@ async fn a_model_is_unloaded_and_loaded_on_every_node_by_one_request() {
     assert_eq!(is_ready(&cluster, "press", "echo").await, ["press", "weld"]);
 
     for (what, ready) in [("unload", vec![]), ("load", vec!["press", "weld"])] {
-        let done = eventually("the gateway knows the key", PATIENCE, async || {
+        let done = eventually("the gateway knows the key", async || {
             let answer = http.post(&path(what), &[("x-api-key", &key)], b"").await.unwrap();
             if answer.status == 200 { Ok(answer) } else { Err(answer.text()) }
         })
@@ -75,7 +73,7 @@ async fn a_model_is_unloaded_and_loaded_on_every_node_by_one_request() {
         let done: Vec<_> =
             nodes.as_array().unwrap().iter().map(|node| (&node["name"], &node["done"])).collect();
         assert_eq!(done, [(&"press".into(), &true.into()), (&"weld".into(), &true.into())], "{nodes}");
-        eventually(&format!("both gateways know of the {what}"), PATIENCE, async || {
+        eventually(&format!("both gateways know of the {what}"), async || {
             for gateway in ["press", "weld"] {
                 let seen = is_ready(&cluster, gateway, "echo").await;
                 if seen != ready {
@@ -132,7 +130,7 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
 
     floor_file("[gateway]\nrate_per_second = 1\nburst = 2\n", &file);
     cluster.member("gateway").reload();
-    let refused = eventually("the limit is in force", PATIENCE, async || {
+    let refused = eventually("the limit is in force", async || {
         let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
         if answer.status == 429 { Ok(answer) } else { Err(answer.status.to_string()) }
     })
@@ -142,8 +140,8 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
 
     floor_file("[gateway]\nrate_per_second = \"many\"\n", &file);
     cluster.member("gateway").reload();
-    cluster.member("gateway").logs(PATIENCE, &["gateway.rate_per_second"]).await;
-    eventually("the old limit holds", PATIENCE, async || {
+    cluster.member("gateway").logs(&["gateway.rate_per_second"]).await;
+    eventually("the old limit holds", async || {
         let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
         if answer.status == 429 { Ok(()) } else { Err(answer.status.to_string()) }
     })
@@ -151,7 +149,7 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
 
     floor_file("[gateway]\nrate_per_second = 0\n", &file);
     cluster.member("gateway").reload();
-    eventually("there is no limit any more", PATIENCE, async || {
+    eventually("there is no limit any more", async || {
         for _ in 0..10 {
             let answer = add_by_http(&mut http, SUM, &[]).await.unwrap();
             if answer.status != 200 {
@@ -186,7 +184,7 @@ async fn a_gateway_serves_https_with_a_certificate_of_the_cluster() {
             Err(String::from_utf8_lossy(&output.stderr).into_owned())
         }
     };
-    let said = eventually("HTTPS is served", PATIENCE, async || curl("--http2")).await;
+    let said = eventually("HTTPS is served", async || curl("--http2")).await;
     assert!(said.contains("\"data\":[5.0]") && said.ends_with("\n2"), "{said}");
     let said = curl("--http1.1").unwrap();
     assert!(said.contains("\"data\":[5.0]") && said.ends_with("\n1.1"), "{said}");

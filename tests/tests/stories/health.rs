@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic, eventually};
+use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, add_by_quic, eventually, within};
 use lineside_wire::Role;
 use serde_json::{Value, json};
 use tokio::{
@@ -53,14 +53,8 @@ impl Camera {
 }
 
 /// Waits until the status at this member has the exit code, and a diagnostic about the subject or none. Returns its message.
-async fn status(
-    cluster: &TestCluster,
-    at: &str,
-    code: i32,
-    (about, is_there): (&str, bool),
-    within: Duration,
-) -> String {
-    eventually(&format!("exit code {code}, {about}: {is_there}"), within, async || {
+async fn status(cluster: &TestCluster, at: &str, code: i32, (about, is_there): (&str, bool)) -> String {
+    eventually(&format!("exit code {code}, {about}: {is_there}"), async || {
         let ended = cluster.lineside(at, &["status", "-o", "json"]).await;
         let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr.clone())?;
         let found = status["diagnostics"].as_array().unwrap().iter().find(|one| one["about"] == about);
@@ -101,7 +95,7 @@ async fn settings_that_lose_a_task_or_a_verdict_degrade_the_cluster_until_they_a
         fs::write(&file, broken).unwrap();
         camera.gets(400).await;
         // At the node: it has seen no request, and hears of them by gossip.
-        let message = status(&cluster, "press", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
+        let message = within(SHOWN_WITHIN, status(&cluster, "press", DEGRADED, ("requests", true))).await;
         assert!(message.starts_with("gateway: most predict requests for color are rejected"), "{message}");
         assert_metrics(
             &cluster,
@@ -116,7 +110,7 @@ async fn settings_that_lose_a_task_or_a_verdict_degrade_the_cluster_until_they_a
 
         fs::write(&file, &settings).unwrap();
         camera.gets(200).await;
-        status(&cluster, "press", OK, ("requests", false), PATIENCE).await;
+        status(&cluster, "press", OK, ("requests", false)).await;
     }
 }
 
@@ -130,11 +124,11 @@ async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is
     for _ in 0..3 {
         cluster.http("gateway").post("/v2/models/add/infer", &[], b"{").await.unwrap();
     }
-    status(&cluster, "gateway", OK, ("requests", true), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", true)).await;
 
     let model = cluster.models().join("add");
     put_version(&model, "2", "repository/vibration-anomaly");
-    eventually("calls are rejected", PATIENCE, async || add().await.err().ok_or("it adds".to_owned())).await;
+    eventually("calls are rejected", async || add().await.err().ok_or("it adds".to_owned())).await;
     let calls = async {
         loop {
             drop(add().await);
@@ -142,17 +136,17 @@ async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is
         }
     };
     // The warning about the HTTP client is still there, and the update itself can degrade the cluster for a moment.
-    let is_blamed = eventually("the update is named", SHOWN_WITHIN, async || {
-        let message = status(&cluster, "gateway", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
+    let is_blamed = eventually("the update is named", async || {
+        let message = status(&cluster, "gateway", DEGRADED, ("requests", true)).await;
         if message.contains("now version 2") { Ok(()) } else { Err(message) }
     });
     tokio::select! {
-        () = is_blamed => {}
+        () = within(SHOWN_WITHIN, is_blamed) => {}
         () = calls => unreachable!(),
     }
 
     fs::remove_dir_all(model.join("2")).unwrap();
-    status(&cluster, "gateway", OK, ("requests", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", false)).await;
 }
 
 #[tokio::test]
@@ -165,11 +159,11 @@ async fn bad_requests_of_one_client_are_a_warning_and_the_gateway_stays_ready() 
         assert_eq!(http.post(PREDICT, &[], b"no image").await.unwrap().status, 415);
         http.post(&format!("/v2/models/made-up-{number}/infer"), &[], b"{}").await.unwrap();
     }
-    status(&cluster, "gateway", OK, ("requests", true), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", true)).await;
     assert_eq!(http.get("/readyz").await.unwrap().status, 200);
     let metrics = http.get("/metrics").await.unwrap().text();
     assert!(metrics.contains("\nlineside_degraded 0\n") && !metrics.contains("made-up"), "{metrics}");
-    status(&cluster, "gateway", OK, ("requests", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("requests", false)).await;
 }
 
 #[tokio::test]
@@ -177,20 +171,20 @@ async fn nodes_that_serve_different_contents_or_versions_degrade_the_cluster_unt
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = Plan::node("weld").serving("add-offset", "add").set("node.share", false);
     cluster.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
-    let message = status(&cluster, "gateway", DEGRADED, ("versions", true), SHOWN_WITHIN).await;
+    let message = within(SHOWN_WITHIN, status(&cluster, "gateway", DEGRADED, ("versions", true))).await;
     assert!(message.contains("different contents of add version 1 (press against weld)"), "{message}");
     assert_metrics(&cluster, &[r#"lineside_diagnostics{severity="problem",about="versions",model="add"} 1"#])
         .await;
 
     put_version(&cluster.models().join("add"), "2", "repository/add");
-    eventually("the versions are named", PATIENCE, async || {
-        let message = status(&cluster, "weld", DEGRADED, ("versions", true), PATIENCE).await;
+    eventually("the versions are named", async || {
+        let message = status(&cluster, "weld", DEGRADED, ("versions", true)).await;
         if message.contains("version 1 on weld; version 2 on press") { Ok(()) } else { Err(message) }
     })
     .await;
 
     put_version(&cluster.path("weld-models/add"), "2", "repository/add");
-    status(&cluster, "gateway", OK, ("versions", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("versions", false)).await;
 }
 
 #[tokio::test]
@@ -226,18 +220,18 @@ async fn jobs_of_a_model_that_is_gone_and_a_failing_webhook_are_warnings_until_b
         assert!(accepted.status < 300, "{}", accepted.text());
     };
     submit().await;
-    let message = status(&cluster, "gateway", OK, ("webhooks", true), PATIENCE).await;
+    let message = status(&cluster, "gateway", OK, ("webhooks", true)).await;
     assert!(message.contains(&address.to_string()) && !message.contains("secret"), "{message}");
 
     change("unload").await;
     submit().await;
-    let message = status(&cluster, "gateway", OK, ("waiting_jobs", true), PATIENCE).await;
+    let message = status(&cluster, "gateway", OK, ("waiting_jobs", true)).await;
     assert!(message.contains("jobs wait for add"), "{message}");
 
     response.send_replace(200);
     change("load").await;
-    status(&cluster, "gateway", OK, ("waiting_jobs", false), PATIENCE).await;
-    status(&cluster, "gateway", OK, ("webhooks", false), PATIENCE).await;
+    status(&cluster, "gateway", OK, ("waiting_jobs", false)).await;
+    status(&cluster, "gateway", OK, ("webhooks", false)).await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, PATIENCE, Plan, TestCluster, WrongClock, add_by_http, eventually};
+use lineside_tests::{Addends, Plan, TestCluster, WrongClock, add_by_http, eventually};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -21,10 +21,7 @@ async fn after_company_holidays_every_machine_comes_back_by_itself() {
     cluster.restart_all_at_once_as(|plan| clock.on(plan)).await;
     cluster.formed().await;
     for name in ["press", "weld"] {
-        cluster
-            .member(name)
-            .logs(PATIENCE, &["renewed the expired certificate", "this member is back"])
-            .await;
+        cluster.member(name).logs(&["renewed the expired certificate", "this member is back"]).await;
     }
     let mut http = cluster.http("press");
     let sum = add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.unwrap();
@@ -42,7 +39,7 @@ async fn they_come_back_although_the_authoritys_clock_is_a_month_ahead_at_first(
     let clocks = |plan: Plan| if plan.name() == "office" { of_office.on(plan) } else { right.on(plan) };
     cluster.restart_all_at_once_as(clocks).await;
     // One of them at least has its certificate of that time.
-    cluster.member("weld").logs(PATIENCE, &["this member is back"]).await;
+    cluster.member("weld").logs(&["this member is back"]).await;
     of_office.set_ahead(30 * DAY);
     cluster.formed().await;
 
@@ -61,9 +58,9 @@ async fn a_machine_that_was_revoked_while_it_was_off_stays_out_and_says_so() {
 
     // It has not heard of it, and all others refuse it before it could ask.
     cluster.restart("press").await;
-    cluster.member("press").logs(PATIENCE, &["ERROR", "this member was revoked"]).await;
+    cluster.member("press").logs(&["ERROR", "this member was revoked"]).await;
     let mut http = cluster.http("press");
-    eventually("it takes no more requests", PATIENCE, async || {
+    eventually("it takes no more requests", async || {
         let answer = add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.map_err(|e| e.to_string())?;
         let text = answer.text();
         if answer.status == 503 && text.contains("revoked") { Ok(()) } else { Err(text) }
@@ -81,6 +78,6 @@ async fn where_it_is_not_allowed_a_certificate_that_ended_stays_over() {
     let clock = WrongClock::ahead(&cluster.path("."), 30 * DAY);
     cluster.watch_at(30 * DAY);
     cluster.restart_all_at_once_as(|plan| clock.on(plan)).await;
-    cluster.member("weld").logs(PATIENCE, &["ERROR", "does not renew it", "join again"]).await;
+    cluster.member("weld").logs(&["ERROR", "does not renew it", "join again"]).await;
     cluster.sees("office", "office", "is alone", |row| row.state == "alive").await;
 }

@@ -1,6 +1,6 @@
 //! An input that ends the process that runs it: its model then has processes of its own, and nobody else feels it.
 
-use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Http, HttpAnswer, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 
 /// Has no quotient: the processor ends whoever asks for it.
@@ -38,9 +38,9 @@ async fn an_input_that_ends_its_process_ends_each_node_once_at_most_and_then_har
 
     // As a supervisor does.
     for name in ["press", "weld"] {
-        cluster.member_mut(name).ended(PATIENCE).await;
+        cluster.member_mut(name).ended().await;
         cluster.restart(name).await;
-        let log = cluster.member(name).logs(PATIENCE, &["ran when this node's process died"]).await;
+        let log = cluster.member(name).logs(&["ran when this node's process died"]).await;
         assert!(log.contains("divide"), "{log}");
     }
     cluster.formed().await;
@@ -69,7 +69,7 @@ async fn a_node_that_never_met_the_input_is_told_of_it_in_time() {
     let mut cluster = TestCluster::empty(&["add", "divide"]).await;
     cluster.start_all([Plan::node("press"), Plan::gateway("gateway")]).await;
     divide(&mut cluster.http("gateway"), DEADLY).await;
-    cluster.member_mut("press").ended(PATIENCE).await;
+    cluster.member_mut("press").ended().await;
     cluster.start(Plan::node("weld")).await;
     cluster.restart("press").await;
     cluster.formed().await;
@@ -81,7 +81,7 @@ async fn a_node_that_never_met_the_input_is_told_of_it_in_time() {
     };
     cluster.sees("gateway", "weld", "isolates what ended press", is_isolated).await;
     cluster.member_mut("press").kill();
-    eventually("weld answers", PATIENCE, async || {
+    eventually("weld answers", async || {
         let answer = divide(&mut cluster.http("gateway"), [7, 2]).await;
         if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
     })

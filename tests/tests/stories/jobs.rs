@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use lineside_client::{JobError, JobStatus, NewJob};
-use lineside_tests::{Addends, Http, HttpAnswer, PATIENCE, Plan, TestCluster, WrongClock, eventually};
+use lineside_tests::{Addends, Http, HttpAnswer, Plan, TestCluster, WrongClock, eventually};
 use lineside_wire::wall_clock;
 use serde_json::{Value, json};
 use tokio::{
@@ -35,12 +35,12 @@ async fn hand_in(http: &mut Http, number: usize) -> String {
 }
 
 async fn get(http: &mut Http, path: &str) -> HttpAnswer {
-    eventually(path, PATIENCE, async || http.get(path).await.map_err(|error| error.to_string())).await
+    eventually(path, async || http.get(path).await.map_err(|error| error.to_string())).await
 }
 
 /// The document of a job, once it has ended.
 async fn ended(http: &mut Http, path: &str) -> Value {
-    eventually(path, 3 * PATIENCE, async || {
+    eventually(path, async || {
         let answer = http.get(path).await.map_err(|error| error.to_string())?;
         let job = if answer.status == 200 { answer.json() } else { Value::Null };
         if job["completed_at"].is_string() { Ok(job) } else { Err(answer.text()) }
@@ -189,7 +189,7 @@ async fn files_and_batches_are_the_same_at_every_gateway() {
     let new = json!({"input_file_id": file["id"], "endpoint": "/v2/models/add/infer"}).to_string();
     let batch = press.post("/v1/batches", &[], new.as_bytes()).await.unwrap().json();
     let path = format!("/v1/batches/{}", batch["id"].as_str().unwrap_or_else(|| panic!("{batch}")));
-    let done = eventually("the batch is done", 3 * PATIENCE, async || {
+    let done = eventually("the batch is done", async || {
         let batch = weld.get(&path).await.map_err(|error| error.to_string())?.json();
         if batch["status"] == "completed" { Ok(batch) } else { Err(batch.to_string()) }
     })
@@ -250,7 +250,7 @@ async fn a_revoked_key_has_no_job_waiting_any_more() {
     let mut http = cluster.http("press");
     let later = [LATER, ("not-before", "2099-12-24T06:00:00Z")];
     let body = sum(1).to_string();
-    let taken = eventually("the key is known", PATIENCE, async || {
+    let taken = eventually("the key is known", async || {
         let headers = [later[0], later[1], ("x-api-key", &key)];
         let taken = http.post("/v2/models/add/infer", &headers, body.as_bytes()).await;
         let taken = taken.map_err(|error| error.to_string())?;
@@ -264,7 +264,7 @@ async fn a_revoked_key_has_no_job_waiting_any_more() {
         let shown = cluster.lineside("press", &["jobs", job["id"].as_str().unwrap(), "-o", "json"]).await;
         serde_json::from_str::<Value>(&shown.stdout).unwrap_or_else(|_| panic!("{shown:?}"))["status"].clone()
     };
-    eventually("its job is cancelled", PATIENCE, async || {
+    eventually("its job is cancelled", async || {
         let status = status(&taken).await;
         if status == "canceled" { Ok(()) } else { Err(status.to_string()) }
     })
@@ -288,9 +288,9 @@ async fn who_was_off_for_a_month_runs_nothing_twice() {
         taken.header("location").unwrap_or_else(|| panic!("{}", taken.text())).to_owned()
     };
     // There is one session: the second one waits for the first.
-    let runs = slow(Duration::from_secs(10)).await;
+    let runs = slow(Duration::from_secs(3600)).await;
     let waits = slow(Duration::from_millis(1)).await;
-    eventually("the first one runs", PATIENCE, async || {
+    eventually("the first one runs", async || {
         let job = http.get(&runs).await.map_err(|error| error.to_string())?.json();
         if job["status"] == "processing" { Ok(()) } else { Err(job.to_string()) }
     })
@@ -321,8 +321,7 @@ async fn calls(cluster: &TestCluster) -> Result<u32, String> {
 
 #[tokio::test]
 async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
-    // Two seconds of the model's time can take minutes beside other clusters.
-    let mut cluster = TestCluster::alone(&["echo", "slow-add"]).await;
+    let mut cluster = TestCluster::empty(&["echo", "slow-add"]).await;
     let plan = Plan::up("press").set("jobs.disk_free_percent", 0).bears_full_disk();
     cluster.start(plan).await;
     cluster.formed().await;
@@ -332,7 +331,7 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     let headers = [LATER, ("inference-header-content-length", &*json_length.to_string())];
     let runs =
         http.post(&addends.path(), &headers, &slow).await.unwrap().header("location").unwrap().to_owned();
-    eventually("it runs", PATIENCE, async || {
+    eventually("it runs", async || {
         let job = http.get(&runs).await.map_err(|error| error.to_string())?.json();
         let is_over = job["completed_at"].is_string();
         if is_over || calls(&cluster).await? > 0 { Ok(()) } else { Err(job.to_string()) }
@@ -350,7 +349,7 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     assert_eq!((full.status, &full.json()["code"]), (503, &json!("STORE_FULL")), "{}", full.text());
     assert_eq!(http.post(path, &[], body.as_bytes()).await.unwrap().status, usual);
     // What ends meanwhile is not run again for it.
-    eventually("the job that ran has its result", PATIENCE, async || match calls(&cluster).await? {
+    eventually("the job that ran has its result", async || match calls(&cluster).await? {
         0 => Ok(()),
         calls => Err(format!("{calls} calls run")),
     })
@@ -367,7 +366,7 @@ async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
     let mut cluster = TestCluster::empty(&["slow-add"]).await;
     let nodes = ["press", "weld"];
     cluster.start_all(nodes.map(Plan::node)).await;
-    cluster.start(Plan::gateway("hall").set("jobs.disk_free_percent", 0)).await;
+    cluster.start(Plan::gateway("hall").detecting().set("jobs.disk_free_percent", 0)).await;
     cluster.formed().await;
     let mut http = cluster.http("hall");
     let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
@@ -376,7 +375,7 @@ async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
     let headers = [LATER, ("inference-header-content-length", json_length.as_str())];
     let taken = http.post(&addends.path(), &headers, &body).await.unwrap();
     let path = taken.header("location").unwrap().to_owned();
-    let busy = eventually("a node runs it", PATIENCE, async || {
+    let busy = eventually("a node runs it", async || {
         let members = cluster.seen_by("hall").await?.members;
         let busy = members.into_iter().find(|row| row.in_flight > 0);
         busy.map(|row| row.name).ok_or_else(|| "none".to_owned())
@@ -392,7 +391,7 @@ async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
     let output = get(&mut http, &format!("{path}/output")).await;
     cluster.member_mut(&busy).resume();
     // The late answer changes nothing.
-    eventually("the stalled node is back", PATIENCE, async || {
+    eventually("the stalled node is back", async || {
         let members = cluster.seen_by("hall").await?.members;
         let is_back = members.iter().any(|row| row.name == busy && row.state == "alive");
         if is_back { Ok(()) } else { Err("not alive".to_owned()) }

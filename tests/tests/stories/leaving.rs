@@ -1,6 +1,6 @@
 //! Members that leave in order: nobody notices.
 
-use lineside_tests::{PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually};
 
 #[tokio::test]
 async fn a_node_that_is_told_to_end_under_load_loses_nothing_and_has_left() {
@@ -10,7 +10,7 @@ async fn a_node_that_is_told_to_end_under_load_loses_nothing_and_has_left() {
     load.answers_of(weld, 20).await;
 
     cluster.member("weld").terminate();
-    let status = cluster.member_mut("weld").ended(PATIENCE).await;
+    let status = cluster.member_mut("weld").ended().await;
     assert_eq!(status.code(), Some(0), "{}", cluster.member("weld").log());
     load.answers(100).await;
     load.end().await.assert_nothing_lost();
@@ -30,9 +30,8 @@ async fn a_gateway_that_is_told_to_end_finishes_what_it_was_asked() {
     let busy = |row: &lineside_wire::MemberRow| {
         row.in_flight > 0 && row.member.as_ref().is_some_and(|state| state.load.running > 0)
     };
-    let headers = [lineside_tests::PATIENTLY];
-    eventually("the gateway is told to end during a call", PATIENCE, async || {
-        let mut asked = Box::pin(lineside_tests::add_by_http(&mut http, addends, &headers));
+    eventually("the gateway is told to end during a call", async || {
+        let mut asked = Box::pin(lineside_tests::add_by_http(&mut http, addends, &[]));
         let (answer, outcome) = tokio::select! {
             answer = &mut asked => (answer, Err("the call ended before it was seen".to_owned())),
             _row = cluster.sees("gateway", "press", "is busy", busy) => {
@@ -44,13 +43,13 @@ async fn a_gateway_that_is_told_to_end_finishes_what_it_was_asked() {
         outcome
     })
     .await;
-    assert!(cluster.member_mut("gateway").ended(PATIENCE).await.success());
+    assert!(cluster.member_mut("gateway").ended().await.success());
 }
 
 #[tokio::test]
 async fn a_member_ends_with_whoever_started_it() {
     let mut cluster = TestCluster::with_nodes(["press"]).await;
     cluster.member_mut("press").abandon();
-    assert_eq!(cluster.member_mut("press").ended(PATIENCE).await.code(), Some(0));
+    assert_eq!(cluster.member_mut("press").ended().await.code(), Some(0));
     cluster.sees("gateway", "press", "has left", |row| row.state == "left").await;
 }

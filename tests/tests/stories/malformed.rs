@@ -1,13 +1,8 @@
 //! What is no frame and no message: an error or a closed stream for whoever sent it, and nothing for anybody else.
 
-use std::time::Duration;
-
-use lineside_tests::{Addends, Outsider, TestCluster, add_by_http};
+use lineside_tests::{Addends, Outsider, PATIENCE, TestCluster, add_by_http};
 use lineside_wire::{Empty, FrameHead, FrameKind, Role, method};
 use tokio::time::timeout;
-
-/// Longer than the time that the mesh gives a frame to arrive.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 fn frame(kind: FrameKind, document: &[u8]) -> Vec<u8> {
     let document_length = u32::try_from(document.len()).unwrap();
@@ -56,7 +51,7 @@ async fn malformed_frames_end_their_stream_and_nothing_else() {
             // Refused while it is written, perhaps.
             drop(send.finish());
             // An error frame, a reset or a closed connection: an end, in any case.
-            let ended = timeout(ANSWER_WITHIN, receive.read_to_end(64 << 10)).await;
+            let ended = timeout(PATIENCE, receive.read_to_end(64 << 10)).await;
             assert!(ended.is_ok(), "{name} left {what} open");
             connection.close(0_u32.into(), b"");
             let _: Empty = neighbour.ask(address, method::PING, &Empty {}).await.unwrap();

@@ -6,7 +6,7 @@ use std::{net::SocketAddrV4, time::Duration};
 
 use lineside_certs::{Authority, IDENTITY_DIRECTORY, Identity, Subject};
 use lineside_lab::relay::LinkFaults;
-use lineside_tests::{Load, PATIENCE, Plan, Record, Tally, TestCluster, eventually};
+use lineside_tests::{Load, Plan, Record, Tally, TestCluster, eventually};
 use lineside_wire::{ClusterId, NodeId, Role, wall_clock};
 use tokio::{net::UdpSocket, time::sleep};
 
@@ -16,7 +16,9 @@ const MEMBERS: [&str; 3] = ["press", "weld", "paint"];
 async fn relayed(models: &[&str]) -> TestCluster {
     let mut fixture = TestCluster::empty(models).await;
     let nodes = MEMBERS.map(|name| Plan::node(name).behind_relay());
-    fixture.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
+    fixture
+        .start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()]).map(Plan::detecting))
+        .await;
     fixture
 }
 
@@ -48,7 +50,7 @@ async fn in_bad_weather_everything_is_answered_and_rightly() {
     assert!(0 < rain.lost && 0 < rain.doubled, "{rain:?}");
 
     fixture.weather_everywhere(LinkFaults { damage: 0.01, ..LinkFaults::FAIR });
-    eventually("packets are damaged", PATIENCE, async || match fixture.packets().damaged {
+    eventually("packets are damaged", async || match fixture.packets().damaged {
         damaged if damaged > 3 => Ok(()),
         damaged => Err(format!("{damaged} so far")),
     })
@@ -129,7 +131,9 @@ async fn nothing_is_lost_when_a_node_falls_silent_and_it_comes_back_by_itself() 
 async fn no_step_of_a_sequence_is_run_twice_whatever_happens_to_its_packets() {
     let mut fixture = TestCluster::empty(&["add", "accumulate"]).await;
     let nodes = ["press", "weld"].map(|name| Plan::node(name).behind_relay());
-    fixture.start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()])).await;
+    fixture
+        .start_all(nodes.into_iter().chain([Plan::gateway("gateway").behind_relay()]).map(Plan::detecting))
+        .await;
     let gateway = fixture.member("gateway").http_address();
     let load = Load::per_second(20, gateway, 2, None).and_sequences(gateway, 6);
     let steps = |more: u64, load: &Load| {
@@ -177,7 +181,7 @@ async fn records_of_another_cluster_are_ignored_and_nobody_dials_there() {
         fixture.start(plan.by_mdns()).await;
     }
     let mut http = fixture.http("gateway");
-    eventually("two of one cluster found each other, and no third", PATIENCE, async || {
+    eventually("two of one cluster found each other, and no third", async || {
         let answer = http.get("/readyz").await.map_err(|error| error.to_string())?;
         let rows = fixture.seen_by("gateway").await?.members;
         let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
@@ -194,7 +198,7 @@ async fn records_of_another_cluster_are_ignored_and_nobody_dials_there() {
     // one was heard, by the same daemon and before.
     hint(foreign, &theirs).announce().await;
     let record = Record { node: NodeId::from_bytes([0x7b; 16]), ..hint(fixture.cluster(), &ours) };
-    eventually("a record of our cluster is dialled", PATIENCE, async || {
+    eventually("a record of our cluster is dialled", async || {
         hint(foreign, &theirs).announce().await;
         record.announce().await;
         sleep(Duration::from_millis(100)).await;

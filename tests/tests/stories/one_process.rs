@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Http, HttpAnswer, Plan, TestCluster, eventually};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
@@ -123,7 +123,7 @@ async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
     let mut there = cluster.http("gateway");
     for http in [&mut here, &mut there] {
         // One that has just started still looks for members that may have a model.
-        eventually("every member is known", PATIENCE, async || {
+        eventually("every member is known", async || {
             let answer = http.post("/v2/models/nobody/infer", &[], b"{\"inputs\":[]}").await.unwrap();
             if answer.status == 404 { Ok(()) } else { Err(answer.text()) }
         })

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use lineside_tests::{Http, PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Http, Plan, TestCluster, eventually};
 use lineside_wire::Role;
 
 /// What a member says of an authority that it cannot read.
@@ -18,7 +18,7 @@ async fn service() -> TestCluster {
 }
 
 async fn until_key_is(http: &mut Http, key: &str, status: u16) {
-    eventually(&format!("the key is answered with {status}"), PATIENCE, async || {
+    eventually(&format!("the key is answered with {status}"), async || {
         let answer = http.post("/v2/repository/index", &[("x-api-key", key)], b"").await;
         match answer.map_err(|error| error.to_string())?.status {
             got if got == status => Ok(()),
@@ -48,6 +48,7 @@ fn taken_away(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_an_operator_does_as_root_takes_nothing_away_from_the_service() {
     let mut cluster = service().await;
     let mut http = cluster.http("office");
@@ -81,14 +82,13 @@ async fn what_an_operator_does_as_root_takes_nothing_away_from_the_service() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look() {
     let cluster = service().await;
     let registry = cluster.member("office").data().join("ca/registry.json");
-    // As a release before this one left it behind. Where the tests are not root, nobody else's file can be made.
-    if chown(&registry, Some(0), Some(0)).is_err() {
-        return;
-    }
-    let told = eventually("status says so", PATIENCE, async || {
+    // As a release before this one left it behind.
+    chown(&registry, Some(0), Some(0)).unwrap();
+    let told = eventually("status says so", async || {
         let told = cluster.lineside("office", &["status"]).await;
         if told.stdout.contains(UNREADABLE) { Ok(told) } else { Err(format!("{told:?}")) }
     })
@@ -105,7 +105,7 @@ async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look(
     // What a command of this release writes is the service's again.
     let made = cluster.lineside("office", &["keys", "create", "--name", "camera"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
-    eventually("the authority is well", PATIENCE, async || {
+    eventually("the authority is well", async || {
         let told = cluster.lineside("office", &["status"]).await.stdout;
         if told.contains(UNREADABLE) { Err(told) } else { Ok(()) }
     })
@@ -114,7 +114,7 @@ async fn an_authority_that_the_service_cannot_read_is_seen_wherever_people_look(
 
 #[tokio::test]
 async fn a_change_that_the_running_member_does_not_take_over_is_said_to_be_none_yet() {
-    let mut cluster = service().await;
+    let mut cluster = TestCluster::founded(&["add"], Plan::gateway("office")).await;
     let made = cluster.lineside("office", &["keys", "create", "--name", "camera"]).await;
     let key = made.stdout.trim().to_owned();
     // It was confirmed, so no gateway has to be waited for.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::json;
 use tokio::{
     task::JoinSet,
@@ -153,6 +153,7 @@ fn assert_refused_at_once(outcomes: &[Outcome]) {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_seconds() {
     let cluster = two_nodes(TestCluster::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
     let gateway = Gateway::of(&cluster);
@@ -175,6 +176,7 @@ async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_second
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn the_lowest_priority_goes_first() {
     let cluster = two_nodes(TestCluster::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
     let gateway = Gateway::of(&cluster);
@@ -198,13 +200,13 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
     let cluster = two_nodes(TestCluster::empty(&MODELS).await, full_soon, Plan::gateway("gateway")).await;
     let address = cluster.member("gateway").http_address();
     // One runs and one waits on each node, much longer than the story takes.
-    let long = Addends::new(1.0, 2.0).slowly(Duration::from_secs(20));
+    let long = Addends::new(1.0, 2.0).endlessly();
     let mut held = JoinSet::new();
     for more in 1..=4_u32 {
         held.spawn(async move {
-            add_by_http(&mut Http::new(address), long, &[PATIENTLY]).await.map(|answer| answer.status)
+            add_by_http(&mut Http::new(address), long, &[]).await.map(|answer| answer.status)
         });
-        eventually("it is taken in", PATIENCE, async || {
+        eventually("it is taken in", async || {
             let rows = cluster.seen_by("gateway").await?.members;
             let loads = rows.into_iter().filter_map(|row| Some(row.member?.load));
             let taken: u32 = loads.map(|load| load.running + load.queued).sum();
@@ -215,7 +217,7 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
     let gateway = Gateway::of(&cluster);
     let mut outcomes = Vec::new();
     for _ in 0..20 {
-        outcomes.push(gateway.ask(0, &[PATIENTLY]).await);
+        outcomes.push(gateway.ask(0, &[]).await);
     }
     assert!(outcomes.iter().all(|outcome| outcome.status == 503), "{outcomes:?}");
     assert!(attempts_each(&outcomes) <= 1.1, "{outcomes:?}");
@@ -224,6 +226,7 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn a_client_that_asks_for_everything_leaves_something_to_others() {
     // Few enough that the nodes, who do not know the gateway's clients, refuse none of them.
     let gateway = Plan::gateway("gateway").set("gateway.in_flight_max", 12);
@@ -236,7 +239,7 @@ async fn a_client_that_asks_for_everything_leaves_something_to_others() {
         let refused = Arc::clone(&refused);
         greedy.spawn(async move {
             loop {
-                if gateway.ask(0, &[PATIENTLY, ("x-api-key", "greedy")]).await.status == 503 {
+                if gateway.ask(0, &[("x-api-key", "greedy")]).await.status == 503 {
                     refused.fetch_add(1, Ordering::Relaxed);
                     // It does not wait as it is told to.
                     sleep(CALL * 5).await;
@@ -247,7 +250,7 @@ async fn a_client_that_asks_for_everything_leaves_something_to_others() {
     let mut answered = 0;
     // Until the greedy one has been refused often, and the other one was served meanwhile.
     while refused.load(Ordering::Relaxed) < 200 || answered < 20 {
-        let outcome = gateway.ask(0, &[PATIENTLY, ("x-api-key", "modest")]).await;
+        let outcome = gateway.ask(0, &[("x-api-key", "modest")]).await;
         assert_eq!(outcome.status, 200, "after {answered}: {outcome:?}");
         answered += 1;
     }

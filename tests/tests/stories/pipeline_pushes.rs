@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lineside_tests::{PATIENCE, Plan, Release, TestCluster, eventually};
+use lineside_tests::{Plan, Release, TestCluster, eventually};
 use lineside_wire::{MemberRow, Role};
 
 use super::{
@@ -36,7 +36,7 @@ async fn key(cluster: &TestCluster, models: &[&str]) -> String {
         vec!["keys", "create", "--name", "line", "--method", "repository.push", "--method", "infer"];
     arguments.extend(models.iter().flat_map(|model| ["--model", model]));
     let key = cluster.lineside("press", &arguments).await.stdout.trim().to_owned();
-    eventually("the key is known", PATIENCE, async || {
+    eventually("the key is known", async || {
         let (status, text) = upload(cluster, &key, "", "").await;
         if status == 401 { Err(text) } else { Ok(()) }
     })
@@ -51,7 +51,7 @@ async fn upload(cluster: &TestCluster, key: &str, query: &str, text: &str) -> (u
 }
 
 async fn adds(cluster: &TestCluster, gateway: &str, key: &str) {
-    eventually("the pipeline adds", PATIENCE, async || {
+    eventually("the pipeline adds", async || {
         let (mut http, headers) =
             (cluster.http(gateway), [("x-api-key", key), ("content-type", "application/json")]);
         let response = http.post("/v2/models/total/infer", &headers, REQUEST.as_bytes()).await.unwrap();
@@ -95,7 +95,7 @@ async fn pipeline_needs_the_right_to_its_models_and_takes_them_along() {
     assert!(shown.contains("its steps use: sum version 1"), "{shown}");
 
     cluster.member("weld").terminate();
-    cluster.member_mut("weld").ended(PATIENCE).await;
+    cluster.member_mut("weld").ended().await;
     cluster.restart_as("weld", |plan| plan).await;
     serves(&cluster, "weld", "total", &[2]).await;
     serves(&cluster, "weld", "sum", &[1, 2]).await;
@@ -105,8 +105,9 @@ async fn pipeline_needs_the_right_to_its_models_and_takes_them_along() {
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn released_member_does_not_fetch_a_pipeline_and_its_gateway_calls_it() {
-    let Some(release) = Release::Second.binary() else { return };
+    let release = &Release::Second.binary();
     let mut cluster = TestCluster::empty(&[]).await;
     let plans = [empty(&cluster, "press").run_by(Some(release)), empty(&cluster, "weld")];
     start_each(&mut cluster, plans).await;
@@ -117,7 +118,7 @@ async fn released_member_does_not_fetch_a_pipeline_and_its_gateway_calls_it() {
     }
     serves(&cluster, "press", "sum", &[1]).await;
     adds(&cluster, "press", "camera").await;
-    eventually("status names the member", PATIENCE, async || {
+    eventually("status names the member", async || {
         let status = cluster.lineside("weld", &["status"]).await;
         let is_warned = status.code == Some(0) && status.stdout.contains("total is not copied to press");
         if is_warned { Ok(()) } else { Err(status.stdout) }

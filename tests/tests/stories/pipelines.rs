@@ -88,7 +88,7 @@ async fn by_grpc(gateway: SocketAddr) -> Value {
 
 async fn as_job(http: &mut Http) -> Value {
     let receipt = http.post(PREDICT, &[PNG, ("prefer", "respond-async")], TRAY).await.unwrap();
-    eventually("the job", PATIENCE, async || {
+    eventually("the job", async || {
         let job = http.get(receipt.header("location").unwrap()).await.unwrap().json();
         if job["completed_at"].is_string() { Ok(job["output"].clone()) } else { Err(job.to_string()) }
     })
@@ -129,7 +129,7 @@ async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
         let wanted = responses.load(Ordering::Acquire) + RESPONSES;
         let reached =
             async || (wanted <= responses.load(Ordering::Acquire)).then_some(()).ok_or(String::new());
-        eventually("responses", PATIENCE, reached).await;
+        eventually("responses", reached).await;
     };
     let kill = async {
         more_responses().await;
@@ -140,5 +140,5 @@ async fn a_pipeline_answers_every_way_and_survives_a_killed_node() {
     tokio::join!(join_all(callers.into_iter().map(call)), kill);
 
     let read = async || fs::read(camera.join("tray.png.result.json")).map_err(|error| error.to_string());
-    check("folder", &serde_json::from_slice(&eventually("the result file", PATIENCE, read).await).unwrap());
+    check("folder", &serde_json::from_slice(&eventually("the result file", read).await).unwrap());
 }

@@ -1,11 +1,8 @@
 //! Repositories with more in them than serves: years of retrained models, and hundreds of names.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use lineside_tests::{Plan, TestCluster, eventually};
-
-/// How long a node may take to look at the repository, load what is new, and tell it.
-const WITHIN: Duration = Duration::from_secs(120);
 
 /// Puts a version there that is `add`, as a link: there are thousands.
 fn put(repository: &Path, model: &str, version: u64) {
@@ -16,7 +13,7 @@ fn put(repository: &Path, model: &str, version: u64) {
 
 async fn serves(cluster: &TestCluster, model: &str, version: &str) {
     let mut http = cluster.http("line");
-    eventually(&format!("{model} serves version {version}"), WITHIN, async || {
+    eventually(&format!("{model} serves version {version}"), async || {
         let answer = http.get(&format!("/v2/models/{model}")).await.map_err(|error| error.to_string())?;
         let versions = answer.json()["versions"].clone();
         if versions == serde_json::json!([version]) { Ok(()) } else { Err(answer.text()) }

@@ -12,8 +12,10 @@ use tokio::time::Instant;
 const RESET_WITHIN: Duration = Duration::from_secs(1);
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn a_node_that_is_killed_and_back_at_once_is_the_same_member_in_its_next_life() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut cluster = TestCluster::alone(&["add"]).await;
+    cluster.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
     let load = cluster.load(4, 4).await;
     let weld = cluster.member("weld").node();
     load.answers_of(weld, 20).await;
@@ -45,7 +47,7 @@ async fn a_node_that_is_killed_and_back_at_once_is_the_same_member_in_its_next_l
 async fn after_a_power_cut_members_find_each_other_by_what_they_remember() {
     let mut cluster = TestCluster::with_nodes(["press", "weld", "paint"]).await;
     // Written soon after the first member was met, and then seldom.
-    eventually("all have written down whom they met", PATIENCE, async || {
+    eventually("all have written down whom they met", async || {
         for name in ["press", "weld", "paint", "gateway"] {
             let file = cluster.member(name).data().join("state/members");
             let text = std::fs::read_to_string(file).map_err(|error| format!("{name}: {error}"))?;
@@ -68,12 +70,13 @@ async fn after_a_power_cut_members_find_each_other_by_what_they_remember() {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine alone"]
 async fn nothing_is_lost_when_one_of_three_is_killed_and_all_know_within_seconds() {
     /// What the fast preset promises on a machine that is not busy, and as much again.
     const KNOWN_WITHIN: Duration = Duration::from_secs(8);
     let mut cluster = TestCluster::alone(&["add"]).await;
     let nodes = ["press", "weld", "paint"].map(Plan::node);
-    cluster.start_all(nodes.into_iter().chain([Plan::gateway("gateway")])).await;
+    cluster.start_all(nodes.into_iter().chain([Plan::gateway("gateway")]).map(Plan::detecting)).await;
     let load = Load::per_second(50, cluster.member("gateway").http_address(), 10, None);
     let weld = cluster.member("weld").node();
     load.answers_of(weld, 10).await;
@@ -93,8 +96,8 @@ async fn nothing_is_lost_when_one_of_three_is_killed_and_all_know_within_seconds
 
 #[tokio::test]
 async fn a_machine_that_stays_dead_after_a_power_cut_is_missed_until_it_is_back() {
-    let mut cluster = TestCluster::with_nodes(["press", "weld"]).await;
-    eventually("both others have written down who weld is", PATIENCE, async || {
+    let mut cluster = TestCluster::detecting(["press", "weld"]).await;
+    eventually("both others have written down who weld is", async || {
         for name in ["press", "gateway"] {
             let text = fs::read_to_string(cluster.member(name).data().join("state/members"));
             let text = text.map_err(|error| format!("{name}: {error}"))?;
@@ -136,8 +139,8 @@ async fn damaged_state_that_can_be_made_anew_costs_a_warning_and_no_token() {
 
     cluster.restart("weld").await;
     cluster.formed().await;
-    cluster.member("weld").logs(PATIENCE, &["the start counter is damaged"]).await;
-    cluster.member("weld").logs(PATIENCE, &["the saved time cannot be read"]).await;
+    cluster.member("weld").logs(&["the start counter is damaged"]).await;
+    cluster.member("weld").logs(&["the saved time cannot be read"]).await;
     assert!(state.join("epoch.damaged").exists());
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lineside_tests::{PATIENCE, TestCluster, eventually};
+use lineside_tests::{TestCluster, eventually};
 use serde_json::Value;
 
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn a_broken_version_under_load_fails_nobody_and_is_gone_from_three_machine
 
     for name in ["press", "weld", "paint"] {
         let node = cluster.member(name).node();
-        eventually(&format!("{name} serves the version before"), PATIENCE, async || {
+        eventually(&format!("{name} serves the version before"), async || {
             let rows = cluster.seen_by(name).await?.members;
             let own = rows.into_iter().find(|row| row.node == node).and_then(|row| row.member);
             let models = own.ok_or("it says nothing of itself")?.models;

@@ -1,12 +1,14 @@
 //! Models with a state: a sequence stays with its node, and ends with it, unless its caller keeps the state.
 
-use lineside_tests::{Http, HttpAnswer, PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Http, HttpAnswer, Plan, TestCluster, eventually};
 use serde_json::{Value, json};
 
 /// A cluster of two nodes and a gateway, which serve a model that adds up.
 async fn two_nodes() -> TestCluster {
     let mut cluster = TestCluster::empty(&["accumulate"]).await;
-    cluster.start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")]).await;
+    cluster
+        .start_all([Plan::node("press"), Plan::node("weld"), Plan::gateway("gateway")].map(Plan::detecting))
+        .await;
     cluster
 }
 
@@ -66,7 +68,7 @@ async fn a_sequence_stays_with_its_node_and_ends_with_it_in_words() {
 
     cluster.member_mut(gone).kill();
     // Until the cluster has found it to be gone, its state may still be somewhere: the call may come again.
-    eventually("the sequence is lost", PATIENCE, async || {
+    eventually("the sequence is lost", async || {
         let answer = add(&mut http, 1.0, json!({"sequence_id": lost}), None).await;
         let status = answer.status;
         let code = answer.json()["code"].clone();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_tests::{Addends, Http, PATIENCE, PATIENTLY, Plan, TestCluster, add_by_http, eventually};
+use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
 
@@ -43,7 +43,7 @@ async fn what_is_wrong_with_a_request_is_said_in_words_and_harms_nobody() {
     let gateway = Plan::gateway("gateway").set("gateway.body_bytes_max", "64KiB");
     cluster.start_all([gateway, Plan::node("press")]).await;
     let mut http = cluster.http("gateway");
-    eventually("the gateway knows all members", PATIENCE, async || {
+    eventually("the gateway knows all members", async || {
         // Until then, work for a model that nobody has may still turn out to have somebody.
         let sent = http.post("/v2/models/subtract/infer", &[], br#"{"inputs": []}"#).await;
         let unknown = sent.map_err(|error| error.to_string())?;
@@ -108,7 +108,7 @@ async fn a_full_cluster_says_busy_at_once_and_serves_again_when_it_has_room() {
     let mut calls = JoinSet::new();
     for _ in 0..10 {
         let mut http = cluster.http("gateway");
-        calls.spawn(async move { add_by_http(&mut http, slowly, &[PATIENTLY]).await.unwrap() });
+        calls.spawn(async move { add_by_http(&mut http, slowly, &[]).await.unwrap() });
     }
     let answers = calls.join_all().await;
     let (served, refused): (Vec<_>, Vec<_>) = answers.into_iter().partition(|answer| answer.status == 200);
@@ -129,15 +129,16 @@ async fn a_passed_deadline_is_an_answer_in_time() {
     let mut cluster = TestCluster::empty(&["slow-add"]).await;
     cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
     let mut http = cluster.http("gateway");
-    let slowly = SUM.slowly(Duration::from_secs(4));
+    let slowly = SUM.endlessly();
     let begun = Instant::now();
     let answer = add_by_http(&mut http, slowly, &[("x-request-timeout-ms", "150")]).await.unwrap();
     assert_eq!(answer.status, 504, "{}", answer.text());
     assert!(answer.json()["code"].as_str().is_some_and(|code| code.starts_with("DEADLINE_EXCEEDED")));
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    // With room for a freeze. `what_cannot_be_done_in_time_is_not_begun` allows 100 ms.
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
-    // The node stops what nobody waits for: its only session is free long before the four seconds are over.
-    eventually("the session is free", PATIENCE, async || {
+    // The node stops what nobody waits for: otherwise its only session would never be free.
+    eventually("the session is free", async || {
         let quickly = SUM.slowly(Duration::from_millis(1));
         let answer = add_by_http(&mut http, quickly, &[]).await.map_err(|error| error.to_string())?;
         quickly.read(&answer).map(|added| assert!(added.right))

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpListener, path::Path};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
-use lineside_tests::{Ended, PATIENCE, Plan, Release, TestCluster, eventually};
+use lineside_tests::{Ended, Plan, Release, TestCluster, eventually};
 use lineside_wire::{MemberRow, Role, wall_clock};
 
 use super::draining::copy_private;
@@ -98,7 +98,7 @@ fn kept(cluster: &TestCluster, name: &str) -> Option<String> {
 }
 
 async fn until_kept(cluster: &TestCluster, name: &str, setting: &str) -> String {
-    eventually(&format!("{name} keeps {setting}"), PATIENCE, async || match kept(cluster, name) {
+    eventually(&format!("{name} keeps {setting}"), async || match kept(cluster, name) {
         Some(text) if text.contains(setting) => Ok(text),
         other => Err(format!("{other:?}")),
     })
@@ -111,7 +111,7 @@ fn reports(row: &MemberRow, text: &str) -> bool {
 
 #[tokio::test]
 async fn a_gateway_that_joins_or_returns_requires_keys_from_its_first_request() {
-    let mut cluster = TestCluster::founded(&["add"], Plan::up("office")).await;
+    let mut cluster = TestCluster::founded(&["add"], Plan::up("office").detecting()).await;
     cluster.join_all("office", [Plan::gateway("hall")]).await;
     assert_eq!(keyless_status(&cluster, "hall").await, 200);
     cluster.member_mut("hall").kill();
@@ -187,7 +187,7 @@ async fn revisions_reach_a_member_that_joins_after_a_rotation_of_the_ca() {
     must_push(&cluster, "[gateway]\nburst = 9\n", &[]).await;
     cluster.authority().rotation_start(wall_clock()).unwrap();
     let office = cluster.member("office").data().join(IDENTITY_DIRECTORY);
-    eventually("the CA host has a certificate of the new CA", PATIENCE, async || {
+    eventually("the CA host has a certificate of the new CA", async || {
         let generation = Identity::load(&office).map_err(|error| error.to_string())?.holder().generation;
         if generation == 2 { Ok(()) } else { Err(format!("generation {generation}")) }
     })
@@ -199,8 +199,9 @@ async fn revisions_reach_a_member_that_joins_after_a_rotation_of_the_ca() {
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn a_member_of_an_earlier_release_that_missed_a_push_is_reported_and_catches_up_after_its_upgrade() {
-    let Some(release) = Release::Second.binary() else { return };
+    let release = &Release::Second.binary();
     let mut cluster = TestCluster::founded(&["add"], Plan::up("office")).await;
     must_push(&cluster, KEYS_REQUIRED, &[]).await;
     cluster.start(Plan::node("press").run_by(Some(release))).await;

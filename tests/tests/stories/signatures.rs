@@ -1,12 +1,12 @@
 //! Machines that serve only what the authority has signed.
 
-use lineside_tests::{PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Plan, TestCluster, eventually};
 use lineside_wire::{ModelInfo, ModelState};
 
 /// Waits until a machine says of itself that a model is so.
 async fn until(cluster: &TestCluster, name: &str, what: &str, is_so: impl Fn(&ModelInfo) -> bool) {
     let node = cluster.member(name).node();
-    eventually(&format!("add on {name} {what}"), PATIENCE, async || {
+    eventually(&format!("add on {name} {what}"), async || {
         let rows = cluster.seen_by(name).await?.members;
         let own = rows.into_iter().find(|row| row.node == node).and_then(|row| row.member);
         let models = own.ok_or("it says nothing of itself")?.models;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use lineside_certs::{IDENTITY_DIRECTORY, Identity, Subject};
-use lineside_tests::{Ended, PATIENCE, Plan, TestCluster};
+use lineside_tests::{Ended, Plan, TestCluster};
 use lineside_wire::{Role, wall_clock};
 
 const FAILURE: i32 = 1;
@@ -169,7 +169,7 @@ async fn a_start_that_fails_while_models_load_ends_with_its_error_and_no_crash()
     // The models have had their trials then, and are opened at once.
     cluster.start_all([plan.clone()]).await;
     cluster.member("press").terminate();
-    cluster.member_mut("press").ended(PATIENCE).await;
+    cluster.member_mut("press").ended().await;
     // The last thing that a start writes.
     fs::create_dir(cluster.path("press").join("run/address")).unwrap();
     // The loader is at another point each time.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lineside_certs::{Authority, IDENTITY_DIRECTORY, Identity, Refusal, Subject};
 use lineside_mesh::DialError;
-use lineside_tests::{Life, Outsider, PATIENCE, Packet, Plan, Standing, TestCluster, eventually};
+use lineside_tests::{Life, Outsider, Packet, Plan, Standing, TestCluster, eventually};
 use lineside_wire::{Empty, MembersResult, NodeId, Role, method, wall_clock};
 
 /// An identity directory of another cluster.
@@ -28,8 +28,8 @@ async fn a_node_of_another_cluster_is_refused_and_told_why() {
     let data = foreign(&fixture, Role::Node);
     fixture.start(Plan::node("stranger").in_directory(data)).await;
 
-    fixture.member("stranger").logs(PATIENCE, &["different clusters", "lineside token create"]).await;
-    fixture.member("press").logs(PATIENCE, &["connection rejected"]).await;
+    fixture.member("stranger").logs(&["different clusters", "lineside token create"]).await;
+    fixture.member("press").logs(&["connection rejected"]).await;
     let after = fixture.seen_by("press").await.unwrap();
     assert_eq!(names(&after), names(&before));
     assert!(after.members.iter().all(|row| row.state == "alive"), "{after:?}");
@@ -68,7 +68,7 @@ async fn gossip_in_anothers_name_changes_nothing() {
         mole.gossip(press.address, in_welds_name.clone()).await;
     }
     // What it says in its own name is believed, as hearsay: so what was sent before it has been judged.
-    eventually("press hears the honest news", PATIENCE, async || {
+    eventually("press hears the honest news", async || {
         mole.gossip(press.address, in_its_own.clone()).await;
         let rows = fixture.seen_by("press").await?.members;
         assert!(rows.iter().all(|row| row.node != forged.node), "forged news was believed: {rows:?}");
@@ -95,7 +95,7 @@ async fn gossip_of_a_program_is_not_listened_to() {
         Packet { cluster: fixture.cluster(), from: own, to: press, news: vec![(weld, Standing::Down)] };
     program.gossip(press.address, packet.bytes()).await;
     program.gossip(press.address, Bytes::from_static(b"\x01 no packet at all")).await;
-    fixture.member("press").logs(PATIENCE, &["takes no part", &program.node().to_string()]).await;
+    fixture.member("press").logs(&["takes no part", &program.node().to_string()]).await;
     still_alive(&fixture, &["press", "weld", "gateway"]).await;
 }
 
@@ -122,15 +122,11 @@ async fn a_copied_disk_is_named_on_both_machines_and_on_a_third() {
     let weld = fixture.member("weld").node();
     fixture.start(Plan::node("copy").in_directory(copy)).await;
 
-    let within = Duration::from_secs(30);
     let [first, second] = ["weld", "copy"].map(|name| fixture.member(name).address().to_string());
     for (name, other) in [("weld", &second), ("copy", &first)] {
-        fixture
-            .member(name)
-            .logs(within, &["ERROR", "another machine has this machine's identity", other])
-            .await;
+        fixture.member(name).logs(&["ERROR", "another machine has this machine's identity", other]).await;
     }
-    eventually("a third member names the two", within, async || {
+    eventually("a third member names the two", async || {
         let logs = ["press", "gateway"].map(|name| fixture.member(name).log());
         let named = logs.iter().flat_map(|log| log.lines()).any(|line| {
             ["ERROR", "two machines have the same identity", &weld.to_string()]
@@ -141,7 +137,7 @@ async fn a_copied_disk_is_named_on_both_machines_and_on_a_third() {
     })
     .await;
     // A gateway is asked, and that may hear of it after the others.
-    eventually("the status names the two", within, async || {
+    eventually("the status names the two", async || {
         let told = fixture.lineside("weld", &["status"]).await.stdout;
         if told.contains("copy") && told.contains(&second) { Ok(()) } else { Err(told) }
     })
@@ -153,12 +149,12 @@ async fn a_copied_disk_is_named_on_both_machines_and_on_a_third() {
 async fn of_two_copies_of_a_disk_the_one_that_stays_gets_work_as_soon_as_the_other_is_gone() {
     /// A look at the other every five seconds, and what the others need to hear of the new life.
     const BACK_WITHIN: Duration = Duration::from_secs(30);
-    let mut fixture = TestCluster::with_nodes(["press", "weld"]).await;
+    let mut fixture = TestCluster::detecting(["press", "weld"]).await;
     let copy = fixture.path("copy");
     copy_directory(fixture.member("weld").data(), &copy);
-    fixture.start(Plan::node("copy").in_directory(copy)).await;
+    fixture.start(Plan::node("copy").detecting().in_directory(copy)).await;
     for name in ["weld", "copy"] {
-        fixture.member(name).logs(PATIENCE, &["ERROR", "another machine has this machine's identity"]).await;
+        fixture.member(name).logs(&["ERROR", "another machine has this machine's identity"]).await;
     }
     // The others believe in one of the two, and that one goes.
     let row = fixture.sees("gateway", "weld", "takes part", |row| row.state == "alive").await;

@@ -117,8 +117,7 @@ impl Model {
             let prompt = self.prompt(self.context - 10, &mut random);
             async move { client.generate(self.name).prompt(&prompt).patience(PATIENCE).send().await }
         };
-        eventually("the model is loaded", PATIENCE, async || ask().await.map_err(|error| error.to_string()))
-            .await;
+        eventually("the model is loaded", async || ask().await.map_err(|error| error.to_string())).await;
         futures_util::future::try_join_all((0..7).map(|_| ask())).await.unwrap();
     }
 }
@@ -145,6 +144,7 @@ async fn a_cache_takes_the_memory_of_the_tokens_in_it() {
 
 /// As many minutes as `just long` says, or a few rounds.
 #[tokio::test]
+#[ignore = "a long run"]
 async fn texts_of_all_lengths_and_callers_that_leave_take_no_more_memory_with_time() {
     let minutes = env::var("LINESIDE_LONG_MINUTES").map_or(0, |minutes| minutes.parse().unwrap());
     let name = env::var("LINESIDE_LONG_MODEL").unwrap_or_else(|_| TALK.name.to_owned());

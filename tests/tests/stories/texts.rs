@@ -1,6 +1,6 @@
 //! A language model on several machines: everybody who asks gets a text, whoever is asked and whatever ends meanwhile.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use futures_util::future::join_all;
 use lineside_client::CallError;
@@ -59,7 +59,7 @@ async fn a_file_of_llama_cpp_is_copied_into_the_models_of_a_node_and_chats() {
     let file = cluster.models().join("spell/spell.gguf");
     fs::copy(&file, cluster.models().join("again.gguf")).unwrap();
     for model in ["spell", "again"] {
-        eventually(&format!("{model} chats"), PATIENCE, async || {
+        eventually(&format!("{model} chats"), async || {
             let asked = ["run", model, "--temperature", "0", "What comes?"];
             let told = cluster.lineside("press", &asked).await;
             if told.stdout.trim_end() == ALPHABET { Ok(()) } else { Err(format!("{told:?}")) }
@@ -71,7 +71,7 @@ async fn a_file_of_llama_cpp_is_copied_into_the_models_of_a_node_and_chats() {
 
     // What is no whole file says so, and the others go on.
     fs::write(cluster.models().join("half.gguf"), &fs::read(&file).unwrap()[..9_000]).unwrap();
-    eventually("half a file is refused", PATIENCE, async || {
+    eventually("half a file is refused", async || {
         let listed = cluster.lineside("press", &["models", "half"]).await.stdout;
         if listed.contains("copy it again") { Ok(()) } else { Err(listed) }
     })
@@ -116,6 +116,7 @@ async fn texts_go_on_elsewhere_when_their_node_dies() {
 }
 
 #[tokio::test]
+#[ignore = "a long run"]
 async fn a_text_of_many_pages_goes_on_elsewhere_too() {
     let mut cluster = TestCluster::empty(&["talk"]).await;
     let config = cluster.models().join("talk/config.json");
@@ -167,7 +168,7 @@ async fn an_overlong_prompt_is_rejected_before_all_of_it_is_tokenised() {
     cluster.start(Plan::up("press")).await;
     let mut http = cluster.http("press");
     let chat = |content: &str| json!({"messages": [{"role": "user", "content": content}]}).to_string();
-    eventually("talk chats", PATIENCE, async || {
+    eventually("talk chats", async || {
         let served =
             cluster.http("press").post("/v1/chat/completions", &[], chat("?").as_bytes()).await.unwrap();
         if served.status == 200 { Ok(()) } else { Err(served.text()) }
@@ -249,15 +250,11 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
     };
     assert_eq!(timeout(PATIENCE, whole).await.expect("the text ends"), 2000);
     for name in ["press", "weld"] {
-        assert!(cluster.member_mut(name).ended(PATIENCE).await.success(), "{name}");
+        assert!(cluster.member_mut(name).ended().await.success(), "{name}");
     }
-    eventually("nobody serves", Duration::from_secs(20), async || {
-        match client.generate("talk").ask("?").send().await {
-            Err(CallError::NoNode { .. } | CallError::Refused { .. } | CallError::UnknownModel { .. }) => {
-                Ok(())
-            }
-            other => Err(format!("{other:?}")),
-        }
+    eventually("nobody serves", async || match client.generate("talk").ask("?").send().await {
+        Err(CallError::NoNode { .. } | CallError::Refused { .. } | CallError::UnknownModel { .. }) => Ok(()),
+        other => Err(format!("{other:?}")),
     })
     .await;
 }

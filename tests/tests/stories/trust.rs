@@ -4,8 +4,9 @@ use std::{fs, net::UdpSocket, time::Duration};
 
 use lineside_certs::Token;
 use lineside_mesh::DialError;
-use lineside_tests::{Http, Outsider, PATIENCE, Plan, TestCluster, eventually};
+use lineside_tests::{Http, Outsider, Plan, TestCluster, eventually, within};
 use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, Role, method, wall_clock};
+use tokio::time::Instant;
 
 /// Revocation reaches every member within this.
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
@@ -135,21 +136,23 @@ async fn a_revoked_node_is_out_within_five_seconds_and_nothing_is_lost() {
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
     for name in ["office", "paint", "gateway"] {
         let what = format!("{name} has closed its connection with weld");
-        eventually(&what, REVOKED_WITHIN, async || {
+        let closed = eventually(&what, async || {
             let log = cluster.member(name).log();
             let closed = log.lines().any(|line| line.contains("revoked") && line.contains(&weld.to_string()));
             if closed { Ok(()) } else { Err("not yet".to_owned()) }
-        })
-        .await;
+        });
+        within(REVOKED_WITHIN, closed).await;
     }
     drop(hangs);
     // The gateway has a connection for each of its threads, and what was answered on the last one may still be on its way.
-    eventually("a hundred answers come from others", REVOKED_WITHIN, async || {
+    let closed = Instant::now();
+    eventually("a hundred answers come from others", async || {
         let before = load.tally().by(weld);
         load.answers(100).await;
         match load.tally().by(weld) - before {
             0 => Ok(()),
-            more => Err(format!("{more} came from the revoked node")),
+            more if closed.elapsed() < REVOKED_WITHIN => Err(format!("{more} came from the revoked node")),
+            more => panic!("{more} still came from the revoked node"),
         }
     })
     .await;
@@ -158,7 +161,7 @@ async fn a_revoked_node_is_out_within_five_seconds_and_nothing_is_lost() {
     // Not by coming back either.
     cluster.member_mut("weld").kill();
     cluster.restart("weld").await;
-    cluster.member("weld").logs(PATIENCE, &["revoked"]).await;
+    cluster.member("weld").logs(&["revoked"]).await;
     cluster.sees("paint", "weld", "was revoked", |row| row.state == "revoked").await;
     let told = cluster.lineside("office", &["status"]).await;
     assert_eq!(told.code, Some(0), "whoever was shut out is missed: {told:?}");
@@ -178,11 +181,9 @@ async fn what_is_revoked_while_the_holder_of_the_key_is_off_is_out_when_it_start
     }
     let mut http = cluster.http("gateway");
     let number = "lineside_trust_list_number";
-    eventually("the gateway goes by the newest list", PATIENCE, async || {
-        match metric(&mut http, number).await? {
-            2.0.. => Ok(()),
-            old => Err(format!("list {old}")),
-        }
+    eventually("the gateway goes by the newest list", async || match metric(&mut http, number).await? {
+        2.0.. => Ok(()),
+        old => Err(format!("list {old}")),
     })
     .await;
 }
@@ -210,7 +211,7 @@ async fn a_second_holder_of_the_key_does_all_that_the_first_did_and_the_first_le
     // What the first one signs next is not less than that.
     cluster.restart("office").await;
     let audit = cluster.member("office").data().join("ca/audit.jsonl");
-    eventually("the first holder has taken in what the second did", PATIENCE, async || {
+    eventually("the first holder has taken in what the second did", async || {
         let audit = fs::read_to_string(&audit).unwrap();
         if audit.contains("trust_merged") { Ok(()) } else { Err(audit) }
     })
@@ -230,20 +231,19 @@ async fn a_live_connection_of_a_revoked_program_is_closed_and_none_is_made_again
 
     let revoked = cluster.lineside("office", &["certs", "revoke", &identity.holder().serial]).await;
     assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
-    let refused = eventually("the program is shut out", REVOKED_WITHIN, async || {
+    let refused = eventually("the program is shut out", async || {
         match program.ask::<_, Empty>(office, method::PING, &Empty {}).await {
             Ok(_) => Err("it is still served".to_owned()),
             Err(error) => Ok(error),
         }
     });
-    refused.await;
-    let refused =
-        eventually("the refusal names its reason", PATIENCE, async || match program.greet(office).await {
-            Err(DialError::Backoff { .. }) => Err("it has to wait before it may dial again".to_owned()),
-            Err(error) => Ok(error.to_string()),
-            Ok(_) => panic!("a revoked program came in again"),
-        })
-        .await;
+    within(REVOKED_WITHIN, refused).await;
+    let refused = eventually("the refusal names its reason", async || match program.greet(office).await {
+        Err(DialError::Backoff { .. }) => Err("it has to wait before it may dial again".to_owned()),
+        Err(error) => Ok(error.to_string()),
+        Ok(_) => panic!("a revoked program came in again"),
+    })
+    .await;
     assert!(refused.contains("revoked"), "{refused}");
 }
 
@@ -259,7 +259,7 @@ async fn certificates_renew_under_load_also_after_a_rest_of_the_authority() {
 
     cluster.member_mut("office").kill();
     let mut http = cluster.http("gateway");
-    eventually("two renewals have failed", PATIENCE, async || {
+    eventually("two renewals have failed", async || {
         let failed = metric(&mut http, "lineside_certificate_renewals_total{result=\"failed\"}").await?;
         if failed >= 2.0 { Ok(()) } else { Err(format!("{failed} failed")) }
     })
@@ -299,7 +299,7 @@ async fn the_authority_is_rotated_under_load_and_a_machine_that_was_off_follows(
     // The identities of this test are of the first generation, too: from here on the office itself is asked.
     let token = cluster.token("office", Role::Node, &[]).await;
     cluster.start(Plan::node("lathe").joining(&token)).await;
-    eventually("all five are alive, of the second generation", PATIENCE, async || {
+    eventually("all five are alive, of the second generation", async || {
         let told = cluster.lineside("office", &["members", "-o", "json"]).await;
         let list: MembersResult =
             serde_json::from_str(&told.stdout).map_err(|error| format!("{error}: {told:?}"))?;

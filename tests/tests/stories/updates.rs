@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_tests::{PATIENCE, Plan, Release, TestCluster, eventually};
+use lineside_tests::{Plan, Release, TestCluster, eventually};
 use lineside_wire::{MemberRow, Role};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -71,7 +71,7 @@ pub(crate) async fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -
 }
 
 async fn status(cluster: &TestCluster, code: i32, text: &str) {
-    eventually(&format!("status ends with {code} and says {text:?}"), PATIENCE, async || {
+    eventually(&format!("status ends with {code} and says {text:?}"), async || {
         let status = cluster.lineside("press", &["status"]).await;
         if status.code == Some(code) && status.stdout.contains(text) { Ok(()) } else { Err(status.stdout) }
     })
@@ -111,7 +111,7 @@ async fn push_rollback_and_push_again_fail_no_request_of_a_camera() {
     let answers = async |version: u64| {
         all_serve(&cluster, &ALL, "surface-defects", &[version]).await;
         answered.store(0, Relaxed);
-        eventually("the camera gets that version", PATIENCE, async || {
+        eventually("the camera gets that version", async || {
             (answered.load(Relaxed) & 1 << version != 0).then_some(()).ok_or_else(|| "not yet".to_owned())
         })
         .await;
@@ -231,7 +231,7 @@ async fn machine_that_was_off_brings_no_earlier_content_of_a_removed_model_back(
     cluster.member_mut("weld").kill();
     let before = content(&cluster, "press", "add").await;
     put(&cluster.models().join("add/2/model.onnx"), &retrained(ADD, 4));
-    eventually("the replaced file serves", PATIENCE, async || {
+    eventually("the replaced file serves", async || {
         let now = content(&cluster, "press", "add").await;
         (now.is_some() && now != before).then_some(()).ok_or_else(|| format!("{now:?}"))
     })
@@ -284,7 +284,7 @@ async fn file_replaced_in_place_spreads_also_if_broken_for_a_moment_or_of_the_sa
     start(&mut cluster, &["weld"]).await;
     serves(&cluster, "weld", "add", &[1]).await;
     let spreads = async |before: Option<String>| {
-        eventually("both serve the new content", PATIENCE, async || {
+        eventually("both serve the new content", async || {
             let now = [content(&cluster, "press", "add").await, content(&cluster, "weld", "add").await];
             (now[0].is_some() && now[0] != before && now[0] == now[1])
                 .then_some(())
@@ -331,9 +331,10 @@ async fn machine_that_joins_takes_part_in_the_canary_and_an_abort_starts_no_earl
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn released_member_follows_pushes_rollbacks_and_removals_and_keeps_them_when_upgraded() {
     const ALL: [&str; 2] = ["press", "weld"];
-    let Some(release) = Release::Second.binary() else { return };
+    let release = &Release::Second.binary();
     let mut cluster = TestCluster::empty(&["add"]).await;
     let weld = empty(&cluster, "weld");
     start_each(&mut cluster, [Plan::up("press").set("node.share", true).run_by(Some(release)), weld]).await;
@@ -351,7 +352,7 @@ async fn released_member_follows_pushes_rollbacks_and_removals_and_keeps_them_wh
     all_serve(&cluster, &ALL, "add", &[2]).await;
 
     cluster.member("press").terminate();
-    cluster.member_mut("press").ended(PATIENCE).await;
+    cluster.member_mut("press").ended().await;
     cluster.restart_as("press", |plan| plan.run_by(None)).await;
     all_serve(&cluster, &ALL, "add", &[2]).await;
     status(&cluster, 0, "is well").await;

@@ -1,11 +1,8 @@
 //! Old and new members in one cluster, as in an upgrade of one machine after another: nobody who asks notices.
-//!
-//! These tests need the executables of the releases; see [`Release::binary`] for where they are looked for. Without one
-//! its tests are skipped, and fail under continuous integration.
 
 use std::path::Path;
 
-use lineside_tests::{Load, PATIENCE, Plan, Release, TestCluster};
+use lineside_tests::{Load, Plan, Release, TestCluster};
 
 use super::draining::{TwoGateways, takes_its_part};
 
@@ -37,7 +34,7 @@ impl Upgrade {
         for name in names {
             let node = NODES.contains(name).then(|| cluster.member(name).node());
             cluster.member(name).terminate();
-            let status = cluster.member_mut(name).ended(PATIENCE).await;
+            let status = cluster.member_mut(name).ended().await;
             assert_eq!(status.code(), Some(0), "{name}: {}", cluster.member(name).log());
             http.answers(20).await;
             cluster.restart_as(name, |plan| plan.run_by(binary)).await;
@@ -54,7 +51,7 @@ impl Upgrade {
 }
 
 async fn upgrade_nodes_first(release: Release) {
-    let Some(release) = release.binary() else { return };
+    let release = &release.binary();
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&NODES, None).await;
     upgrade.replace(&GATEWAYS, None).await;
@@ -62,7 +59,7 @@ async fn upgrade_nodes_first(release: Release) {
 }
 
 async fn upgrade_gateways_first_and_roll_back(release: Release) {
-    let Some(release) = release.binary() else { return };
+    let release = &release.binary();
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&GATEWAYS, None).await;
     upgrade.replace(&NODES, None).await;
@@ -71,21 +68,37 @@ async fn upgrade_gateways_first_and_roll_back(release: Release) {
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn an_upgrade_from_the_first_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::First).await;
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn an_upgrade_from_the_first_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
     upgrade_gateways_first_and_roll_back(Release::First).await;
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn an_upgrade_from_the_second_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::Second).await;
 }
 
 #[tokio::test]
+#[ignore = "needs released binaries"]
 async fn an_upgrade_from_the_second_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
     upgrade_gateways_first_and_roll_back(Release::Second).await;
+}
+
+#[tokio::test]
+#[ignore = "needs released binaries"]
+async fn an_upgrade_from_the_latest_release_that_begins_with_the_nodes_costs_no_request() {
+    upgrade_nodes_first(Release::Latest).await;
+}
+
+#[tokio::test]
+#[ignore = "needs released binaries"]
+async fn an_upgrade_from_the_latest_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
+    upgrade_gateways_first_and_roll_back(Release::Latest).await;
 }

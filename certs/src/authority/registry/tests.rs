@@ -260,6 +260,7 @@ fn what_decides_whether_a_member_comes_back_is_remembered_for_the_limit() {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn revocations_have_a_bound_and_what_is_over_makes_room() {
     let mut ca = TestCa::new();
     for what in 0..REVOKED_MAX as u64 {
