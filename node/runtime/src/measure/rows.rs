@@ -61,11 +61,11 @@ impl Dice {
         #[expect(clippy::cast_precision_loss, reason = "53 bits fit")]
         let part = (random >> 11) as f64 / (1_u64 << 53) as f64;
         match datatype {
-            Datatype::Fp16 => bytes.extend(f16::from_f64(part).to_le_bytes()),
-            Datatype::Bf16 => bytes.extend(bf16::from_f64(part).to_le_bytes()),
+            Datatype::Fp16 => bytes.extend_from_slice(&f16::from_f64(part).to_le_bytes()),
+            Datatype::Bf16 => bytes.extend_from_slice(&bf16::from_f64(part).to_le_bytes()),
             #[expect(clippy::cast_possible_truncation, reason = "chance needs no more digits")]
-            Datatype::Fp32 => bytes.extend((part as f32).to_le_bytes()),
-            Datatype::Fp64 => bytes.extend(part.to_le_bytes()),
+            Datatype::Fp32 => bytes.extend_from_slice(&(part as f32).to_le_bytes()),
+            Datatype::Fp64 => bytes.extend_from_slice(&part.to_le_bytes()),
             Datatype::Bytes => bytes.push(b'a'),
             Datatype::Bool
             | Datatype::Uint8
@@ -76,7 +76,7 @@ impl Dice {
             | Datatype::Int16
             | Datatype::Int32
             | Datatype::Int64 => {
-                bytes.extend(&whole.to_le_bytes()[..datatype.width().unwrap_or(1)]);
+                bytes.extend_from_slice(&whole.to_le_bytes()[..datatype.width().unwrap_or(1)]);
             }
         }
     }
