@@ -8,24 +8,11 @@ check-all:
 
 # Single suites or tiers of tests/suites, with the builds of `just check`: e.g. `just suites brokers-full netns-faults`.
 suites +names:
-    .ci/cached tests/queue {{names}}
+    .ci/cached sh -c 'tests/queue --missing {{names}} && cargo test --workspace --no-run --quiet && tests/queue {{names}}'
 
-# All lints, the fastest first.
-lint: fmt deny alerts slow-lints
-
-# Side by side: those of Python and JavaScript use one core, as does clippy after a small change.
-[private]
-[parallel]
-slow-lints: script-lints clippy
-
-[private]
-script-lints:
-    tests/python/run
-    tests/page/lint
-
-[private]
-clippy:
-    cargo clippy --workspace --all-targets --all-features --locked --quiet -- -D warnings
+# All lints.
+lint:
+    tests/queue lint
 
 # Formatting.
 fmt:
@@ -39,26 +26,22 @@ deny:
 audit:
     tests/deny advisories
 
-# Builds all tests, and meanwhile downloads what the suites need.
-[parallel]
-prepare: test-build downloads
-
-[private]
-test-build:
-    cargo test --workspace --no-run --quiet
-
-[private]
-downloads:
-    for suite in compat brokers engine package wasm station client records access manual; do tests/python/venv $suite >/dev/null || exit; done
-    "$(tests/python/venv real)/bin/python" -B models/fetch.py >/dev/null
-
 # The alert rules, against series that they must and must not fire on. Needs promtool (Debian: prometheus).
 alerts:
     promtool test rules deploy/config/alerts.test.yml
 
-# All tests that need no extra system package.
+# All tests that need no extra system package. Their times are in target/test-times afterwards.
 test:
-    cargo test --workspace
+    tests/timed cargo test --workspace --no-fail-fast
+
+# The same beside busy loops, frozen now and then as the seed says. Further arguments go to the test binaries.
+stress seed=choose("6", "123456789") *args="":
+    cargo test --workspace --no-run --quiet
+    python3 -B tests/stress.py --seed {{seed}} tests/timed cargo test --workspace --no-fail-fast -- {{args}}
+
+# Builds a release from its commit, for the upgrade tests: e.g. `just build-release 0fd72e1`.
+build-release commit:
+    tests/released/binary --build {{commit}}
 
 # The fairness of the job runner behind a full-size queue.
 long-queue jobs="50000":
@@ -75,7 +58,7 @@ simulate-one seed:
 
 # Texts under mixed load for a while: the memory of their member stays flat. The model is smollm2, or the tiny and fast talk.
 long minutes="10" model="smollm2": (models "smollm2")
-    LINESIDE_LONG_MINUTES={{minutes}} LINESIDE_LONG_MODEL={{model}} tests/rust texts_of_all_lengths --nocapture
+    LINESIDE_LONG_MINUTES={{minutes}} LINESIDE_LONG_MODEL={{model}} tests/rust texts_of_all_lengths --ignored --nocapture
 
 # Machines of their own: network namespaces on one bridge. Needs root, iproute2 and nftables. Arguments name a story.
 netns *args="":
@@ -177,7 +160,8 @@ client *args="":
 released *args="":
     cargo test --workspace --no-run --quiet
     tests/released/run {{args}}
-    tests/released/fixtures
+    tests/released/run --binaries
+    tests/ignored 'needs released binaries'
 
 # Packages in target/package: archive, .deb, wheel, container image, Compose file, Helm chart and the Python client's wheel.
 # Arguments are of deploy/package/build, such as `--machine aarch64`.

@@ -7,6 +7,7 @@ and `--without-language` leave those two out).
 """
 
 import argparse
+import fcntl
 import hashlib
 import os
 import pathlib
@@ -221,6 +222,9 @@ def main() -> None:
     for name in options.names:
         if name not in known:
             arguments.error(f"there is no {name}; there are {', '.join(known)}")
+    # Suites that run side by side fetch the same models. The lock ends with the process.
+    REAL.mkdir(exist_ok=True)
+    fcntl.flock(os.open(REAL, os.O_RDONLY), fcntl.LOCK_EX)
     names = set(options.names or known)
     if options.without_forest:
         names -= {FOREST}

@@ -57,7 +57,6 @@ def test_skipped_files_and_rejected_webhooks_are_in_the_status_and_in_the_list_o
 
 
 @pytest.mark.full
-@pytest.mark.skipif(not FAKETIME, reason="needs Debian's package libfaketime")
 def test_a_clock_that_jumps_deletes_nothing_and_stalls_no_webhook_also_across_a_restart(tmp_path, receiver):
     url, ids = receiver
     offset = tmp_path / "offset"

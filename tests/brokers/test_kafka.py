@@ -9,9 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from member import BrokerMember, add, sum_of
-from servers import PROGRAMS, USER, SecureKafka
-
-pytestmark = pytest.mark.skipif(not (PROGRAMS / "weed").exists(), reason="`run` gets it with micromamba, which is missing")
+from servers import USER, SecureKafka
 
 REQUESTS = 1000
 TOPIC = "lineside.add"

@@ -7,13 +7,13 @@ import time
 import pytest
 import redis
 from member import BrokerMember, add, add_many, assert_replaced, sum_of
-from servers import PASSWORD, PROGRAMS, USER, Redis, Valkey
+from servers import PASSWORD, USER, Redis, Valkey
 
 REQUESTS = 1000
 STREAM = "lineside.add"
 
 
-@pytest.fixture(scope="module", params=[Redis, Valkey] if (PROGRAMS / "valkey-server").exists() else [Redis])
+@pytest.fixture(scope="module", params=[Redis, Valkey])
 def server(request, tmp_path_factory):
     with request.param(tmp_path_factory.mktemp("redis")) as server:
         yield server

@@ -9,23 +9,30 @@ import pytest
 from harness import ROOT
 
 SUITES = """\
-# tier seconds name machine command
-check 1  short   shared echo short >>order
-check 40 timed   alone  echo timed >>order
-check 30 broken  shared echo broken >>order && echo the reason && false
-check 20 middle  shared echo middle >>order
-full  90 long    shared echo long >>order
+# tier seconds name machine needs command
+check 1  short   shared -       echo short >>order
+check 40 timed   alone  sh      echo timed >>order
+check 30 broken  shared -       echo broken >>order && echo the reason && false
+check 20 middle  shared -       echo middle >>order
+full  90 long    shared -       echo long >>order
+skips 3  needy   shared sh,loom echo needy >>order
+skips 2  pytest  shared -       echo 3 passed, 1 skipped in 0.1s
+skips 1  node    shared -       echo '# skipped 1'
 """
 
 
 @pytest.fixture
 def queue(tmp_path):
     (tmp_path / "tests").mkdir()
-    shutil.copy(ROOT / "tests/queue", tmp_path / "tests")
+    for script in ["queue", "needs"]:
+        shutil.copy(ROOT / "tests" / script, tmp_path / "tests")
     (tmp_path / "tests/suites").write_text(SUITES)
-    (tmp_path / "cargo").symlink_to("/bin/true")
-    environment = {**os.environ, "SUITES_AT_ONCE": "1", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    return lambda *names: subprocess.run([tmp_path / "tests/queue", *names], env=environment, capture_output=True, text=True)
+
+    def run(*names, **variables):
+        environment = {"PATH": os.environ["PATH"], "SUITES_AT_ONCE": "1", **variables}
+        return subprocess.run([tmp_path / "tests/queue", *names], env=environment, capture_output=True, text=True)
+
+    return run
 
 
 def test_a_failure_fails_the_run_and_stops_no_other_suite(queue, tmp_path):
@@ -41,12 +48,33 @@ def test_a_suite_runs_once_and_an_unknown_name_is_rejected(queue, tmp_path):
     assert (tmp_path / "order").read_text().split() == ["long", "short"]
 
 
+def test_a_missing_need_is_named_in_advance_and_skips_its_suite(queue, tmp_path):
+    named = queue("--missing", "skips", "timed")
+    assert (named.returncode, named.stdout) == (0, "loom is missing: apt-get install loom\n  skips needy\n")
+    done = queue("skips", "timed")
+    assert (done.returncode, done.stderr.strip()) == (0, "skipped suites: needy pytest node")
+    assert (tmp_path / "order").read_text().split() == ["timed"]
+
+
+def test_a_skip_fails_continuous_integration(queue):
+    assert queue("--missing", "skips", SUITES_NO_SKIPS="1").returncode == 1
+    done = queue("skips", "timed", SUITES_NO_SKIPS="1")
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, "failed suites: needy pytest node")
+
+
+def test_every_ignored_rust_test_is_in_a_suite():
+    found = subprocess.check_output(["git", "grep", "-hE", r"^\s*#\[.*\bignore\b", "*.rs"], cwd=ROOT, text=True)
+    # `just bench members` runs the measurement.
+    reasons = ["a measurement", "a child process of other tests"]
+    reasons += re.findall(r"tests/ignored '(.*?)'", (ROOT / "tests/suites").read_text())
+    assert {line.strip() for line in found.splitlines()} == {f'#[ignore = "{reason}"]' for reason in reasons}
+
+
 def test_every_suite_and_every_marked_test_is_in_a_tier():
-    rows = [line.split(maxsplit=4) for line in (ROOT / "tests/suites").read_text().splitlines() if re.match(r"\w", line)]
-    assert {tier for tier, *_ in rows} == {"check", "full"}
+    rows = [line.split(maxsplit=5) for line in (ROOT / "tests/suites").read_text().splitlines() if re.match(r"\w", line)]
+    assert {tier for tier, *_ in rows} == {"lint", "check", "full"}
     commands = "\n".join(command for *_, command in rows)
-    # The linters of Python are among the lints.
-    for suite in {path.parent.name for path in ROOT.glob("tests/*/run")} - {"python"}:
+    for suite in {path.parent.name for path in ROOT.glob("tests/*/run")}:
         assert f"tests/{suite}/run" in commands
         if f"tests/{suite}/run -m 'not full'" in commands:
             assert f"tests/{suite}/run -m full" in commands

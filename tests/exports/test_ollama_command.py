@@ -6,7 +6,6 @@ It needs neither exporters nor Hugging Face, so it also runs in a smaller enviro
 """
 
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -20,14 +19,7 @@ THINKS = CHATML + "{% if add_generation_prompt and enable_thinking is false %}<t
 
 @pytest.fixture(scope="module")
 def program():
-    made = PREFIX / "made"
-    if not made.exists() or made.read_text() != PACKAGE:
-        if not shutil.which("micromamba"):
-            pytest.skip("micromamba is needed to install Ollama from conda-forge")
-        shutil.rmtree(PREFIX, ignore_errors=True)
-        install = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(PREFIX), "--channel", "conda-forge"]
-        subprocess.run([*install, PACKAGE], check=True)
-        made.write_text(PACKAGE)
+    subprocess.run([ROOT / "tests/conda", "exports", PACKAGE], check=True)
     return PREFIX / "bin/ollama"
 
 

@@ -1,7 +1,6 @@
 """OpenVINO from its installation to its records. ONNX Runtime's Python package, on the CPU provider, is the reference."""
 
 import json
-import os
 import platform
 import shutil
 import subprocess
@@ -14,7 +13,7 @@ from harness import Member, copy_models, run
 from line import CLASSES, CLASSIFIER, PROGRAM, TRAYS, Line, surfaces
 from PIL import Image
 
-pytestmark = pytest.mark.skipif(platform.machine() != "x86_64" and not os.environ.get("CI"), reason="OpenVINO is for x86_64")
+pytestmark = pytest.mark.skipif(platform.machine() != "x86_64", reason="OpenVINO is for x86_64")
 
 IMAGES = surfaces(*(f"{name}-{number:02}" for name in CLASSES for number in range(2)))
 OPENVINO = '\n[execution]\nproviders = ["openvino", "cpu"]\n'

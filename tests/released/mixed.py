@@ -1,6 +1,5 @@
 """Generations in a cluster of 75b7c0f and a newer binary, as during a rolling upgrade. `run` starts this."""
 
-import lzma
 import sys
 from pathlib import Path
 from typing import Any
@@ -8,7 +7,7 @@ from typing import Any
 from harness import Cluster, Member, Response
 from harness.scripted import CHATML, scripted_gguf
 from report import Report
-from stored import PACKED, RELEASE
+from stored import RELEASE
 
 CHAT = "/v1/chat/completions"
 SETTINGS = {"LINESIDE__NODE__TRIAL": "false"}
@@ -56,21 +55,15 @@ def check(report: Report, cluster: Cluster, old: Path, new: Path) -> None:
     report.check(content == "".join(REASONING), "an old gateway gets the whole text from a new node", content)
 
 
-def main(new: Path, home: Path) -> int:
+def main(old: Path, new: Path, home: Path) -> int:
     report = Report(Path(__file__).with_name(f"snapshot-{RELEASE}.json"), write=False)
-    if not PACKED.is_file():
-        report.left_out(f"a cluster with {RELEASE}", f"there is no {PACKED}")
-    else:
-        home.mkdir()
-        old = home / "lineside"
-        old.write_bytes(lzma.decompress(PACKED.read_bytes()))
-        old.chmod(0o755)
-        with Cluster(home, []) as cluster:
-            cluster.models.mkdir(exist_ok=True)
-            scripted_gguf(cluster.models / "thinker.gguf", says=REASONING, template="{# <think> </think> #}" + CHATML)
-            check(report, cluster, old, new)
+    home.mkdir()
+    with Cluster(home, []) as cluster:
+        cluster.models.mkdir(exist_ok=True)
+        scripted_gguf(cluster.models / "thinker.gguf", says=REASONING, template="{# <think> </think> #}" + CHATML)
+        check(report, cluster, old, new)
     return report.finish(f"beside {RELEASE}")
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]), Path(sys.argv[2])))
+    sys.exit(main(*map(Path, sys.argv[1:])))

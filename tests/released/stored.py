@@ -4,8 +4,6 @@ They are stored anew for each run because jobs expire. `run` starts this from th
 """
 
 import json
-import lzma
-import platform
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +15,6 @@ from product import Product, ReleasedMember, StartError
 from report import Report
 
 RELEASE = "75b7c0f"
-PACKED = Path(f"../shared/compat/lineside-{RELEASE}-{platform.machine()}.xz")
 MODEL = Path("models/repository/add/1/model.onnx")
 INFER = "/v2/models/sum/infer"
 SETTINGS = """
@@ -130,14 +127,11 @@ def check(report: Report, product: Product, member: ReleasedMember, stored: Stor
     report.check("4321" in product.call("config", "show").out, "pushed settings hold")
 
 
-def upgrade(report: Report, binary: str, root: Path) -> None:
+def upgrade(report: Report, released: str, binary: str, root: Path) -> None:
     root.mkdir()
     (root / "keys.txt").touch()
     (root / "lineside.toml").write_text(SETTINGS)
-    unpacked = root / f"lineside-{RELEASE}"
-    unpacked.write_bytes(lzma.decompress(PACKED.read_bytes()))
-    unpacked.chmod(0o755)
-    release, product = Product(str(unpacked), root), Product(binary, root)
+    release, product = Product(released, root), Product(binary, root)
     member = start(release)
     try:
         stored = store(report, release, member)
@@ -151,13 +145,10 @@ def upgrade(report: Report, binary: str, root: Path) -> None:
 
 def main() -> int:
     report = Report(Path(__file__).with_name(f"snapshot-{RELEASE}.json"), write=False)
-    if not PACKED.is_file():
-        report.left_out(f"what {RELEASE} stored", f"there is no {PACKED}")
-    else:
-        try:
-            upgrade(report, sys.argv[1], Path(sys.argv[2]))
-        except StartError as error:
-            report.check(False, "both binaries start on the same data directory", error)
+    try:
+        upgrade(report, sys.argv[1], sys.argv[2], Path(sys.argv[3]))
+    except StartError as error:
+        report.check(False, "both binaries start on the same data directory", error)
     return report.finish(f"stored by {RELEASE}")
 
 

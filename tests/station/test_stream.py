@@ -8,7 +8,7 @@ import time
 from urllib.parse import quote
 
 import pytest
-from cameras import MEDIAMTX, PASSWORD, SECRET, USER, Relay, Stream
+from cameras import PASSWORD, SECRET, USER, Relay, Stream
 from harness import free_port, wait_until
 from harness.engineer import Engineer
 from line import Line, Plc, PlcServer, children, has_ended, join, modbus_client, modbus_server, serves, station
@@ -23,8 +23,6 @@ DAMAGED_IMAGE = 15
 
 @pytest.fixture(scope="module")
 def stream(tmp_path_factory):
-    if not MEDIAMTX.exists() and os.environ.get("CI") != "true":
-        pytest.skip("`run` gets mediamtx with micromamba, which is missing")
     with Relay(tmp_path_factory.mktemp("relay")) as relay, Stream(relay) as stream:
         yield stream
 

@@ -9,7 +9,6 @@ import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-import pytest
 from harness import ROOT, Process, fetch, free_port, request
 from sites import CHAT_TEMPLATE
 
@@ -40,9 +39,7 @@ class Echo(MLModel):
 
 
 def require(path):
-    """Skips the test if a peer is not installed. Continuous integration skips nothing that it selects."""
-    if not path.exists():
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"{path} is missing: run `just upstreams --all`")
+    assert path.exists(), f"{path} is missing: run `just upstreams --all`"
     return path
 
 
