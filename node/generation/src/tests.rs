@@ -41,12 +41,14 @@ fn scripted(tokens: &[u32]) -> u32 {
 
 /// How likely each token is. Behind a `?` the toy model has no plan at all.
 fn likely(tokens: &[u32]) -> Vec<f32> {
-    let chance = |token: usize| {
-        let mut hasher = DefaultHasher::new();
-        (tokens, token).hash(&mut hasher);
-        (hasher.finish() % 1000) as f32 / 100.0
-    };
     if tokens[0] == u32::from(b'?') {
+        let mut context = DefaultHasher::new();
+        tokens.hash(&mut context);
+        let chance = |token: usize| {
+            let mut hasher = context.clone();
+            token.hash(&mut hasher);
+            (hasher.finish() % 1000) as f32 / 100.0
+        };
         return (0..VOCABULARY).map(chance).collect();
     }
     let mut values = vec![0.0; VOCABULARY];

@@ -208,15 +208,15 @@ fn a_real_model_kills_a_real_child_and_nobody_else() {
 
 #[test]
 fn the_limit_on_memory_holds_what_a_warm_up_takes() {
-    // Made-up inputs of 64 MiB, the answer, and what comes between.
+    // A column and a row of the warm-up's shapes broadcast to 128 MiB.
     let network = Network {
-        nodes: &[("Neg", "", &["x"], &["z"]), ("Exp", "", &["z"], &["y"])],
-        inputs: &[("x", Type::Dims(FLOAT, &[-1, -1]))],
+        nodes: &[("Add", "", &["x", "w"], &["y"])],
+        inputs: &[("x", Type::Dims(FLOAT, &[-1, 1])), ("w", Type::Dims(FLOAT, &[1, -1]))],
         outputs: &[("y", Type::Dims(FLOAT, &[-1, -1]))],
         ..Network::default()
     };
     let bench = Bench::with(&network.to_bytes());
-    let settings = "[batching]\nmode = \"off\"\n[warmup]\nshape = { x = [16, 1048576] }\n";
+    let settings = "[batching]\nmode = \"off\"\n[warmup]\nshape = { x = [8192, 1], w = [1, 4096] }\n";
     fs::write(bench.home.path().join("x.toml"), settings).unwrap();
     bench.try_out(&real(PATIENCE, GIB), "lib 1", None).unwrap();
     let told = bench.refused(&real(PATIENCE, GIB / 8));

@@ -326,7 +326,7 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     cluster.start(plan).await;
     cluster.formed().await;
     let mut http = cluster.http("press");
-    let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
+    let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(1));
     let (slow, json_length) = addends.body();
     let headers = [LATER, ("inference-header-content-length", &*json_length.to_string())];
     let runs =
@@ -369,7 +369,7 @@ async fn a_node_that_stalls_with_a_job_is_not_waited_for_and_not_heard_later() {
     cluster.start(Plan::gateway("hall").detecting().set("jobs.disk_free_percent", 0)).await;
     cluster.formed().await;
     let mut http = cluster.http("hall");
-    let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
+    let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(1));
     let (body, json_length) = addends.body();
     let json_length = json_length.to_string();
     let headers = [LATER, ("inference-header-content-length", json_length.as_str())];

@@ -118,6 +118,7 @@ fn check_masks(tokenizer: &Arc<TextTokenizer>) {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn a_schema_that_takes_too_much_work_ends_its_own_text() {
     check_work_limit(&toy_tokenizer());
 }

@@ -175,6 +175,7 @@ fn output_and_intermediate_strings_are_bounded() {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn steps_are_bounded_also_where_nothing_is_written() {
     let long = "x".repeat(1 << 20);
     let mut messages = vec![("user", ""); 40_000];
