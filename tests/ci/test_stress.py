@@ -18,7 +18,7 @@ sys.exit(1 if was_resumed else 7)
 
 
 def test_members_are_frozen_and_resumed_and_the_exit_code_is_the_command_s():
-    stress = [sys.executable, "-B", ROOT / "tests/stress.py", "--seed=4", "--loops=1", "--interval=1"]
+    stress = [sys.executable, "-B", f"{ROOT}/tests/stress.py", "--seed=4", "--loops=1", "--interval=1"]
     done = subprocess.run([*stress, sys.executable, "-c", COMMAND], capture_output=True, text=True, timeout=120)
     assert done.returncode == 7, done.stderr
     assert "seed 4 FAILED" in done.stderr

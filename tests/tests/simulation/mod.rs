@@ -20,7 +20,6 @@ mod world;
 
 use std::{
     env,
-    io::Write as _,
     ops::Range,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     thread,
@@ -100,7 +99,7 @@ fn check_all(seeds: Range<u64>) {
         let (count, summary) = result.unwrap_or_else(|report| panic!("{report}"));
         all = (all.0 + count, all.1.with(&summary));
     }
-    writeln!(std::io::stderr(), "{} seeds: {:?}", all.0, all.1).unwrap();
+    eprintln!("{} seeds: {:?}", all.0, all.1);
     let Summary { calls, answers, .. } = all.1;
     // Of few seeds one may be nothing but trouble.
     assert!(
