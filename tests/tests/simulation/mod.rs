@@ -70,6 +70,7 @@ fn no_rule_is_broken_in_further_seeds() {
     check_all(SEEDS.end..200);
 }
 
+#[expect(clippy::print_stderr, reason = "`just simulate` shows the summary")]
 fn check_all(seeds: Range<u64>) {
     let next = AtomicU64::new(seeds.start);
     let failed = AtomicBool::new(false);
