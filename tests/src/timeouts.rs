@@ -28,6 +28,8 @@ impl Timeouts {
             Self::Patient => vec![
                 ("member.probe_interval", "3s".to_owned()),
                 ("member.probe_timeout", "1500ms".to_owned()),
+                // Longer than a test waits, so a drain that hangs still fails it.
+                ("member.drain_within", "2m".to_owned()),
                 ("gateway.stall_after", format!("{STALL_AFTER:?}")),
                 ("gateway.deadline", format!("{DEADLINE:?}")),
             ],

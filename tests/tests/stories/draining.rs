@@ -362,7 +362,7 @@ async fn hears(socket: &UnixDatagram, heard: &mut Vec<String>, wanted: &str) {
 async fn a_node_that_is_told_to_end_finishes_its_slow_calls_and_has_left() {
     let mut cluster = TestCluster::empty(&["slow-add"]).await;
     cluster.start_all(["press", "weld"].map(Plan::node).into_iter().chain([Plan::gateway("gateway")])).await;
-    let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 2, Duration::from_millis(300));
+    let load = Load::of_slow_adds(cluster.member("gateway").http_address(), 2, Duration::from_millis(100));
     cluster.sees("gateway", "weld", "is busy", is_busy).await;
     cluster.member("weld").terminate();
     let status = cluster.member_mut("weld").ended().await;

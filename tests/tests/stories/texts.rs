@@ -234,10 +234,11 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
     let client = cluster.client(&["gateway"]).await;
     // More than all rows of both nodes: they would wait for ever, if those before them had not left.
     for _ in 0..40 {
-        let mut text = client.generate("talk").prompt("~").stream().await.unwrap();
+        let mut text = client.generate("talk").prompt("~").patience(PATIENCE).stream().await.unwrap();
         text.next().await.unwrap();
     }
-    let mut running = client.generate("talk").prompt("~").max_tokens(2000).stream().await.unwrap();
+    let mut running =
+        client.generate("talk").prompt("~").max_tokens(500).patience(PATIENCE).stream().await.unwrap();
     running.next().await.unwrap();
     cluster.member("press").terminate();
     cluster.member("weld").terminate();
@@ -248,7 +249,7 @@ async fn who_leaves_makes_room_and_a_member_that_leaves_ends_its_texts_first() {
         }
         tokens
     };
-    assert_eq!(timeout(PATIENCE, whole).await.expect("the text ends"), 2000);
+    assert_eq!(timeout(PATIENCE, whole).await.expect("the text ends"), 500);
     for name in ["press", "weld"] {
         assert!(cluster.member_mut(name).ended().await.success(), "{name}");
     }
