@@ -57,7 +57,8 @@ def test_a_byte_budget_rejects_only_what_does_not_fit(edge, hq):
     settings = hq.upstream_of(edge, name="metered", bytes_per_day="64KiB", budget_holders=["edge"])
     edge.configure([settings], [route("remote", "missing", "metered", model="add")])
     large = {"inputs": [{"name": name, "datatype": "FP32", "shape": [10_000], "data": [1] * 10_000} for name in "ab"]}
-    assert b"bytes_per_day" in edge.infer("remote", large).body
+    rejected = edge.infer("remote", large)
+    assert b"bytes_per_day" in rejected.body and b"LIMIT_EXCEEDED" in rejected.body
     assert total(edge.infer("remote")) == 5
 
 

@@ -75,6 +75,8 @@ pub struct OverBudget {
     /// Which setting, how much is left, and what to do.
     pub message: String,
     pub retry_after: Duration,
+    /// Whether the request exceeds a whole day's budget, so that no wait helps.
+    pub is_too_large: bool,
 }
 
 /// A budget as this gateway knows it.
@@ -150,7 +152,8 @@ impl Budget {
         let mut reservation =
             BudgetReservation { budget: Arc::clone(self), day, reserved: worst_case, used: Usage::ZERO };
         if let Some(revision) = unsaved {
-            let rejection = |message| OverBudget { message, retry_after: report::RETRY_SOON };
+            let rejection =
+                |message| OverBudget { message, retry_after: report::RETRY_SOON, is_too_large: false };
             self.saved(revision).await.map_err(rejection)?;
         }
         reservation.used = worst_case;

@@ -156,7 +156,12 @@ impl Upstream {
             let worst_case = Usage { requests: 1, bytes, tokens: call.tokens_max };
             let reservation = self.budget().reserve(worst_case).await.map_err(|over| {
                 let text = format!("is over budget: {}", over.message);
-                CallFailure::local(UpstreamFailure::OverBudget, text).retry_in(over.retry_after)
+                let failure = CallFailure::local(UpstreamFailure::OverBudget, text);
+                if over.is_too_large {
+                    CallFailure { code: FaultCode::LimitExceeded, ..failure }
+                } else {
+                    failure.retry_in(over.retry_after)
+                }
             })?;
             exchange.reservation = Some((reservation, worst_case));
         }

@@ -29,7 +29,7 @@ impl Exchange {
                 (Usage::SETTINGS[part], limits.parts()[part], amount.parts()[part]);
             let message =
                 format!("{setting} is {limit}, and this request alone needs up to {needed}: raise the limit");
-            return OverBudget { message, retry_after: until_midnight };
+            return OverBudget { message, retry_after: until_midnight, is_too_large: true };
         }
         self.rejected = Some((amount, now.instant));
         let fits_later = self.lacking(amount).fits(self.ledger.reserved());
@@ -40,7 +40,7 @@ impl Exchange {
             "this gateway is starting, or another was too slow to lend it budget: try again".to_owned()
         });
         let cause = self.fault(now).map(|fault| format!("; {fault}")).unwrap_or_default();
-        OverBudget { message: message + &cause, retry_after }
+        OverBudget { message: message + &cause, retry_after, is_too_large: false }
     }
 
     pub(super) fn is_spent(&self, now: Now) -> bool {

@@ -158,8 +158,9 @@ async fn one_large_request_gathers_the_whole_budget() {
     let cluster = TestCluster::start(&["a", "b", "c"], &["a", "b"], 1000).await;
     let too_large = cluster.at(2).reserve(Usage { requests: 1001, ..ONE }).await.err().unwrap();
     assert!(too_large.message.contains("this request alone needs up to 1001"), "{too_large:?}");
+    assert!(too_large.is_too_large);
     cluster.spend(2, 1000).await;
-    cluster.rejection(0).await;
+    assert!(!cluster.rejection(0).await.is_too_large);
 }
 
 #[tokio::test]
