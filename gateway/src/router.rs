@@ -229,13 +229,20 @@ impl<'a> Exchange<'a> {
             Some(query) => caller.local_only(mark::in_query(query)),
             None => caller,
         };
-        // Whoever only looks at a model takes nothing from those who run it.
-        let model = route.model().filter(|_| operation.permission == Some(Permission::Infer));
+        let permitted = match operation.permission.filter(|_| !operation.checks_itself) {
+            Some(permission) => shared.auth.may(&caller, permission, route.model()),
+            None => Ok(()),
+        };
+        // Whoever only looks at a model, or may not run it, takes nothing from those who run it.
+        let model =
+            route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
         let is_model_paid = model.is_some();
-        shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
-        if let Some(permission) = operation.permission.filter(|_| !operation.checks_itself) {
-            shared.auth.may(&caller, permission, route.model())?;
+        if operation.is_charged() {
+            shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
+        } else {
+            shared.limits.report(&caller, &mut self.state.left);
         }
+        permitted?;
         if let Some(query) = head.uri.query().filter(|_| operation.runs_model()) {
             self.state.ignored = fields::read_query(&mut route, query)?;
         }

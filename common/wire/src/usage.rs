@@ -13,7 +13,8 @@ pub struct UsageReport {
     pub epoch: u64,
     /// Higher in each later report of an epoch.
     pub sequence: u64,
-    /// Its `rate_per_second`, `burst`, `bytes_per_second` and `model_rate_per_second`.
+    /// Its `rate_per_second`, `burst`, `bytes_per_second` and `model_rate_per_second`. A fractional rate is given as the
+    /// bits of its `f32`.
     pub settings: [u32; 4],
     /// All counters that it has.
     pub counters: Vec<UsageCounter>,

@@ -118,18 +118,18 @@ pub struct GatewayConfig {
     /// How long a connection is kept between two requests. Longer spares clients connections, and costs them
     /// nothing but a place under `connections_max`.
     pub keep_alive: Duration,
-    /// Requests per second and client; 0 sets no limit. A client is its API key or certificate, else what it sends as
-    /// `X-Api-Key` or bearer token, else its address. Nobody vouches for what is no key of the cluster, so an address
+    /// Requests per second and client; 0 sets no limit. A client is its API key or certificate, else its address with
+    /// what it sends as `X-Api-Key` or bearer token. Nobody vouches for what is no key of the cluster, so an address
     /// brings at most 16 such names that have a rate of their own; further ones share the address's. A key can have a
     /// rate of its own instead of this one.
-    pub rate_per_second: u32,
+    pub rate_per_second: f64,
     /// Requests that a client may send at once before its rate holds it back.
     pub burst: u32,
     /// Bytes of request bodies per second and client; 0 sets no limit. One body that is longer than a second's worth is
     /// let through when the client has its full quota, and then pays it off.
     pub bytes_per_second: u32,
     /// Inferences per second and model, of all clients together; 0 sets no limit.
-    pub model_rate_per_second: u32,
+    pub model_rate_per_second: f64,
     /// Whether the rate limits count for all gateways together.
     pub cluster_limits: bool,
     /// Whether answers carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
@@ -207,10 +207,10 @@ impl Default for GatewayConfig {
             connections_max: 1_024,
             connections_per_address_max: 256,
             keep_alive: Duration::from_secs(60),
-            rate_per_second: 0,
+            rate_per_second: 0.0,
             burst: 100,
             bytes_per_second: 0,
-            model_rate_per_second: 0,
+            model_rate_per_second: 0.0,
             cluster_limits: false,
             x_ratelimit: false,
             attempts_max: NonZeroU8::new(3).expect("3 is not 0"),

@@ -188,12 +188,12 @@ impl<'a> Inference<'a> {
 
     /// Charges a request that holds this many `items`, such as texts to embed. The first is the request's own call.
     fn charge(&mut self, model: &str, items: u32) -> Result<(), RateLimited> {
-        let Envelope { unpaid_calls, unpaid_bytes: bytes, is_model_paid, .. } = self.envelope;
-        let calls = unpaid_calls.saturating_add(items.saturating_sub(1));
-        if is_model_paid && calls == 0 && bytes == 0 {
+        let Envelope { unpaid_calls: calls, unpaid_bytes: bytes, is_model_paid, .. } = self.envelope;
+        let items = items.saturating_sub(1);
+        if is_model_paid && calls == 0 && items == 0 && bytes == 0 {
             return Ok(());
         }
-        let cost = Cost { calls, bytes, model: (!is_model_paid).then_some(model) };
+        let cost = Cost { calls, items, bytes, model: (!is_model_paid).then_some(model) };
         let mut unreported = Allowances::default();
         let left = self.state.as_mut().map_or(&mut unreported, |state| &mut state.left);
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, left)

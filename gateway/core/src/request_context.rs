@@ -156,7 +156,7 @@ impl<'a> RequestContext<'a> {
         let (bytes, room) = collected?;
         let json_length = headers::json_length(&self.head.headers, bytes.length()).ok().flatten();
         self.state.is_local_only = mark::in_body(&bytes.as_slice()[..json_length.unwrap_or(bytes.length())]);
-        let cost = Cost { calls: 0, bytes: bytes.length() as u64, model: None };
+        let cost = Cost::of_bytes(bytes.length() as u64);
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
         Ok((bytes, room))
     }

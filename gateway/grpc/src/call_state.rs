@@ -72,7 +72,7 @@ pub(super) struct Message {
 }
 
 impl CallState {
-    /// Lets a call in, and charges it. What is `free` is for everybody.
+    /// Lets a call in, and charges it unless it is a probe. What is `free` is for everybody.
     ///
     /// # Errors
     /// 401, over quota, or a time that is none.
@@ -81,6 +81,7 @@ impl CallState {
         origin: &Origin,
         headers: &HeaderMap,
         free: bool,
+        is_probe: bool,
         arrived: Instant,
     ) -> Result<Self, Status> {
         let shared = &gateway.shared;
@@ -89,7 +90,9 @@ impl CallState {
         } else {
             let caller =
                 shared.auth.caller(origin, headers).map_err(|rejection| status::of_rejection(&rejection))?;
-            gateway.charge(&caller, Cost::ONE).map_err(status::of_fault)?;
+            if !is_probe {
+                gateway.charge(&caller, Cost::ONE).map_err(status::of_fault)?;
+            }
             Some(caller)
         };
         let named = headers::timeout(headers, shared.config().deadline_max)

@@ -97,8 +97,9 @@ pub fn answer<'a>(
         let explain = explain::is_asked(request.headers(), request.uri());
         let span = tracing::debug_span!("grpc", ?id, path = request.uri().path());
         let method = Method::at(request.uri().path());
+        let (is_free, is_probe) = (method.is_free(), method == Method::ModelReady);
         let state =
-            CallState::admit(gateway, origin, request.headers(), method.is_free(), arrived).map(Arc::new);
+            CallState::admit(gateway, origin, request.headers(), is_free, is_probe, arrived).map(Arc::new);
         let answered = async {
             match &state {
                 Ok(state) => Box::pin(method.answer(state, request)).await,
@@ -133,6 +134,8 @@ enum Method {
     Stream,
     /// `ServerLive`, `ServerReady`.
     Server,
+    /// `ModelReady`: a probe, which is authenticated but not charged.
+    ModelReady,
     /// Every other method of the protocol's service.
     Other,
     /// `grpc.health.v1.Health`.
@@ -148,6 +151,7 @@ impl Method {
             Some((INFERENCE, "ModelInfer")) => Self::Infer,
             Some((INFERENCE, "ModelStreamInfer")) => Self::Stream,
             Some((INFERENCE, "ServerLive" | "ServerReady")) => Self::Server,
+            Some((INFERENCE, "ModelReady")) => Self::ModelReady,
             Some((INFERENCE, _)) => Self::Other,
             Some(("grpc.health.v1.Health", _)) => Self::Health,
             Some(("grpc.reflection.v1.ServerReflection", _)) => Self::Reflection(reflection::Version::V1),
@@ -182,7 +186,7 @@ impl Method {
                 ..one
             },
             Self::Reflection(_) => Bounds { messages_max: REFLECTIONS_MAX, deadline: None, ..one },
-            Self::Server | Self::Other | Self::Health | Self::Nothing => one,
+            Self::Server | Self::ModelReady | Self::Other | Self::Health | Self::Nothing => one,
         }
     }
 
@@ -195,7 +199,7 @@ impl Method {
         let bounds = self.bounds(state);
         let request = request.map(|body| WatchedBody::new(body, Arc::clone(&state.held), bounds));
         let answered = match self {
-            Self::Infer | Self::Stream | Self::Server | Self::Other => {
+            Self::Infer | Self::Stream | Self::Server | Self::ModelReady | Self::Other => {
                 let packed = state.packed.filter(|_| state.shared().config().compression);
                 let service = Inference(Arc::clone(state));
                 let mut server = GrpcInferenceServiceServer::new(service)

@@ -132,9 +132,13 @@ fn digits(node: NodeId) -> MetadataValue<Ascii> {
 /// The stable name and the fate of a refused call, as a status says them.
 pub(super) fn details(status: &Status) -> impl Iterator<Item = (&'static str, String)> {
     let value = |name| status.metadata().get(name)?.to_str().ok().map(str::to_owned);
-    [("lineside_code", value(CODE)), ("lineside_executed", value(EXECUTED))]
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
+    [
+        ("lineside_code", value(CODE)),
+        ("lineside_executed", value(EXECUTED)),
+        ("lineside_retry_after", value(RETRY_AFTER)),
+    ]
+    .into_iter()
+    .filter_map(|(name, value)| Some((name, value?)))
 }
 
 const fn name(executed: Executed) -> &'static str {

@@ -1,6 +1,6 @@
 //! JSON-RPC 2.0 over text: requests in, responses out, whatever the methods are. Pure.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use futures_util::future::join_all;
 use lineside_gateway_core::admission::egress::mark;
@@ -86,13 +86,35 @@ impl<'a> Document<'a> {
         F: Fn(Call<'a>) -> R,
         R: Future<Output = Outcome>,
     {
+        self.answer_limited(handle, || Duration::ZERO).await
+    }
+
+    /// Like [`Self::answer`]. The rate-limited calls of a batch are told to wait at least `retry_after`, which is
+    /// evaluated at the end, because the calls that were admitted after them extend their wait.
+    pub(crate) async fn answer_limited<F, R>(
+        self,
+        handle: F,
+        retry_after: impl Fn() -> Duration,
+    ) -> Option<Vec<u8>>
+    where
+        F: Fn(Call<'a>) -> R,
+        R: Future<Output = Outcome>,
+    {
         let mut out = Vec::new();
         match self {
             Self::Refused(fault) => failed(fault, None).write(&mut out),
             Self::One(entry) => one(entry, &handle).await?.write(&mut out),
             Self::Batch(entries) => {
                 let responses = join_all(entries.into_iter().map(|entry| one(entry, &handle))).await;
-                for response in responses.into_iter().flatten() {
+                let mut wait: Option<Duration> = None;
+                for mut response in responses.into_iter().flatten() {
+                    if let Some(error) = &mut response.error
+                        && error.code == FaultCode::RateLimited.number()
+                        && let Some(own_ms) = &mut error.data.retry_after_ms
+                    {
+                        let wait_ms = wait.get_or_insert_with(&retry_after).as_nanos().div_ceil(1_000_000);
+                        *own_ms = u64::try_from(wait_ms).unwrap_or(u64::MAX).max(*own_ms);
+                    }
                     out.push(if out.is_empty() { b'[' } else { b',' });
                     response.write(&mut out);
                 }

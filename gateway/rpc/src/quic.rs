@@ -208,8 +208,10 @@ impl GatewayRpc {
     fn admit(&self, call: &Incoming) -> Result<(&'static Row, Caller), Fault> {
         // Who calls is told by its certificate alone, so nobody asks where it is.
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
-        // Models are charged where they are run.
-        self.shard.charge(&caller, Cost::ONE)?;
+        // A probe is not charged, and models are charged where they are run.
+        if call.method != method::HEALTH {
+            self.shard.charge(&caller, Cost::ONE)?;
+        }
         Ok((table::find(&call.method, Wire::Quic)?, caller))
     }
 }

@@ -118,7 +118,7 @@ async fn json_rpc_predicts_from_an_image_a_text_or_records() {
 
 #[tokio::test]
 async fn each_text_is_charged_as_a_call_and_a_table_once() {
-    for (model, body, status) in [
+    for (model, body, next_status) in [
         ("notes", r#"{"texts":["a","b","c","d"]}"#, 429),
         ("notes", "\u{feff}{\"texts\":[\"a\",\"b\",\"c\",\"d\"]}", 429),
         ("ranker", r#"{"query":"q","documents":["a","b","c","d"]}"#, 429),
@@ -127,6 +127,7 @@ async fn each_text_is_charged_as_a_call_and_a_table_once() {
     ] {
         let gate = tasks::limited_gate();
         let reply = gate.caller().await.post(&format!("/v2/models/{model}/predict"), body).await;
-        assert_eq!(reply.status, status, "{body}");
+        assert_eq!(reply.status, 200, "{body}");
+        assert_eq!(gate.caller().await.get("/v2").await.status, next_status, "{body}");
     }
 }

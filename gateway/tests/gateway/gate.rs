@@ -54,6 +54,7 @@ pub(crate) struct Gate {
     pub(crate) services: Arc<Services>,
     pub(crate) shutdown: CancellationToken,
     clock_steps: watch::Sender<Duration>,
+    clock_moved: watch::Sender<()>,
     serving: JoinSet<Result<(), GatewayError>>,
 }
 
@@ -85,12 +86,14 @@ impl Gate {
 
     fn start(services: Arc<Services>, is_paused: bool) -> Self {
         let (clock_steps, steps) = watch::channel(Duration::ZERO);
+        let clock_moved = watch::Sender::new(());
+        let moved = clock_moved.clone();
         let shared = Arc::clone(&services.shared);
         let line = Arc::new(Line::default());
         let behind = Arc::clone(&line);
         let server = GatewayServer::bind_shared(Arc::clone(&services), move |shard| {
             if is_paused {
-                pause_shard(steps.clone());
+                pause_shard(steps.clone(), moved.clone());
             }
             behind.shards.lock().unwrap().push(shard);
             Ok(Arc::clone(&behind))
@@ -101,12 +104,19 @@ impl Gate {
         let shutdown = CancellationToken::new();
         let mut serving = JoinSet::new();
         serving.spawn(server.serve(shutdown.clone()));
-        Self { address, grpc_address, line, shared, services, shutdown, clock_steps, serving }
+        Self { address, grpc_address, line, shared, services, shutdown, clock_steps, clock_moved, serving }
     }
 
     /// Moves a paused clock. It replaces a step that is still pending, so that a starved shard sees no jump.
     pub(crate) fn advance(&self, step: Duration) {
         self.clock_steps.send_replace(step);
+    }
+
+    /// Moves a paused clock, and returns when it has moved.
+    pub(crate) async fn wait(&self, step: Duration) {
+        let mut moved = self.clock_moved.subscribe();
+        self.advance(step);
+        timeout(PATIENCE, moved.changed()).await.expect("the clock moves").unwrap();
     }
 
     /// Runs a paused clock until `future` ends: never faster than real time, and without a jump after a freeze.
@@ -149,13 +159,14 @@ impl Gate {
 
 /// Pauses the clock of the calling shard's runtime, and advances it by `steps` until the gate is dropped.
 #[expect(clippy::disallowed_methods, reason = "the task ends with the gate or with the shard's runtime")]
-fn pause_shard(mut steps: watch::Receiver<Duration>) {
+fn pause_shard(mut steps: watch::Receiver<Duration>, moved: watch::Sender<()>) {
     time::pause();
     let hold = hold_clock();
     tokio::spawn(async move {
         while steps.changed().await.is_ok() {
             let step = *steps.borrow_and_update();
             time::advance(step).await;
+            moved.send_replace(());
         }
         time::resume();
         drop(hold);

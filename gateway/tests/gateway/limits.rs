@@ -14,7 +14,7 @@ const REQUEST: &str = r#"{"inputs":[]}"#;
 
 /// On a paused clock, what is used up stays used up.
 fn limited(burst: u32) -> GatewayConfig {
-    GatewayConfig { rate_per_second: 1, burst, ..config() }
+    GatewayConfig { rate_per_second: 1.0, burst, ..config() }
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn invented_keys_do_not_lift_the_limit_of_an_address() {
 
 #[tokio::test]
 async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has_share_one() {
-    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3, x_ratelimit: true, ..config() });
+    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3.0, x_ratelimit: true, ..config() });
     let mut caller = gate.caller().await;
     let mut served = 0;
     let mut refused = 0;
@@ -185,12 +185,9 @@ async fn each_entry_of_a_batch_is_charged() {
     let batch: Vec<_> = (0..10).map(call).collect();
     let mut caller = gate.caller().await;
     let reply = caller.post("/rpc", json!(batch).to_string()).await.json();
-    let answers = reply.as_array().unwrap();
-    let (served, refused): (Vec<_>, Vec<_>) =
-        answers.iter().partition(|answer| answer.get("result").is_some());
-    assert_eq!(served.len(), 3, "{reply}");
-    assert!(refused.iter().all(|answer| answer["error"]["data"]["name"] == "RATE_LIMITED"));
-    assert!(refused.iter().all(|answer| 0 < answer["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
+    assert!(reply.as_array().unwrap().iter().all(|answer| answer.get("result").is_some()), "{reply}");
+    // Seven more than the burst, and one for the next request.
+    assert_eq!(caller.post(ECHO, REQUEST).await.header("ratelimit"), Some("\"client\";r=0;t=8"));
 }
 
 #[tokio::test]

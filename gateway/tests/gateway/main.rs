@@ -39,6 +39,7 @@ mod push;
 mod quic;
 mod repository;
 mod rerank;
+mod retries;
 mod schema;
 mod scope;
 mod socket;

@@ -128,10 +128,11 @@ async fn each_text_is_charged_as_a_call() {
     let gate = tasks::limited_gate();
     let mut caller = gate.caller().await;
     let request = |texts: usize| json!({"model": "texts", "input": vec!["a"; texts]}).to_string();
-    let reply = caller.post("/v1/embeddings", request(4)).await;
+    assert_eq!(caller.post("/v1/embeddings", request(4)).await.status, 200);
+    let reply = caller.post("/v1/embeddings", request(1)).await;
     assert_eq!(error(&reply, 429).0, "rate_limit_exceeded");
     assert!(reply.header("retry-after").is_some());
-    assert!(gate.line.calls.lock().unwrap().is_empty());
+    assert_eq!(gate.line.calls.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]

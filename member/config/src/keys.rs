@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::{
     Size,
-    setting::{InBytes, OrNone, Raw, Setting, read_list, read_member_address, read_or_auto},
+    setting::{AsRate, InBytes, OrNone, Raw, Setting, read_list, read_member_address, read_or_auto},
 };
 use crate::sections::{Config, NAME_CHARS_MAX};
 
@@ -29,6 +29,9 @@ const BODY_BYTES: RangeInclusive<usize> = 1 << 10..=1 << 30;
 /// Bytes per second of one client. Below, no request of an ordinary model gets through in a second; above, the counter
 /// of the limit ends.
 const BYTES_PER_SECOND: RangeInclusive<u32> = 1 << 10..=2 << 30;
+
+/// Requests per second. Below, the time to refill the largest burst would overflow the limiter's clock.
+const RATES: RangeInclusive<f64> = 0.0001..=1_000_000.0;
 
 /// Requests or connections at one time. Each takes memory, and each connection a file of the process.
 const REQUESTS: RangeInclusive<usize> = 1..=65_536;
@@ -340,7 +343,8 @@ and 1 for `lineside up`. Flag: `--shards`."
     "Connections per address. Raise it behind a proxy."
     gateway.keep_alive: "a duration from 1s to 1h, for example \"60s\"", if |time| KEEP_ALIVES.contains(time);
     "Idle connection timeout. A proxy's own must be shorter."
-    gateway.rate_per_second: live "a whole number from 0 to 1000000; 0 is unlimited", if |rate| *rate <= 1_000_000;
+    gateway.rate_per_second: live "0 or a number from 0.0001 to 1000000; 0 is unlimited" as AsRate,
+        if |rate| *rate == 0.0 || RATES.contains(rate);
     "Requests per second per client, identified by key or else by address. Further ones get 429. See
 docs/operations/overload.md#rate-limits."
     gateway.burst: live "a whole number from 1 to 1000000", if |burst| (1..=1_000_000).contains(burst);
@@ -348,7 +352,8 @@ docs/operations/overload.md#rate-limits."
     gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
         if |bytes| *bytes == 0 || BYTES_PER_SECOND.contains(bytes);
     "Body bytes per second per client."
-    gateway.model_rate_per_second: live "a whole number from 0 to 1000000; 0 is unlimited", if |rate| *rate <= 1_000_000;
+    gateway.model_rate_per_second: live "0 or a number from 0.0001 to 1000000; 0 is unlimited" as AsRate,
+        if |rate| *rate == 0.0 || RATES.contains(rate);
     "Inferences per second per model, for all clients of this gateway together."
     gateway.cluster_limits: live "true or false";
     "Count rate limits together with the other gateways. See docs/operations/cluster-limits.md."
@@ -523,6 +528,21 @@ mod tests {
     }
 
     #[test]
+    fn a_rate_may_be_fractional_and_a_whole_one_is_written_as_an_integer() {
+        for key in KEYS.iter().filter(|key| key.name.ends_with("rate_per_second")) {
+            for (raw, written) in [
+                (Raw::Float(0.5), toml::Value::Float(0.5)),
+                (Raw::Text("0.1".to_owned()), toml::Value::Float(0.1)),
+                (Raw::Integer(900), toml::Value::Integer(900)),
+            ] {
+                let mut config = Config::default();
+                assert!((key.set)(&mut config, &raw), "{}", key.path());
+                assert_eq!((key.get)(&config), written);
+            }
+        }
+    }
+
+    #[test]
     fn values_beyond_their_range_are_refused() {
         for (path, value) in [
             ("member.name", ""),
@@ -563,6 +583,8 @@ mod tests {
             ("gateway.bytes_per_second", "5B"),
             ("gateway.bytes_per_second", "3GiB"),
             ("gateway.model_rate_per_second", "-1"),
+            ("gateway.rate_per_second", "0.00001"),
+            ("gateway.rate_per_second", "NaN"),
             ("records.models", "a model"),
             ("records.bytes_max", "1MiB"),
             ("records.days_max", "0"),

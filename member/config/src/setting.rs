@@ -307,6 +307,19 @@ impl InBytes {
     }
 }
 
+/// Reads a rate, and writes a whole one without a fraction, as earlier releases read it.
+pub(crate) struct AsRate;
+
+impl AsRate {
+    pub(super) fn read(raw: &Raw) -> Option<f64> {
+        f64::read(raw)
+    }
+
+    pub(super) fn write(rate: &f64) -> toml::Value {
+        if rate.fract() == 0.0 { toml::Value::Integer(*rate as i64) } else { rate.write() }
+    }
+}
+
 /// Reads and writes a number of bytes as a size with its unit, or as `"none"`.
 pub(crate) struct SizeOrNone;
 

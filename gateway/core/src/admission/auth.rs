@@ -27,7 +27,7 @@ use tokio::sync::watch;
 
 use super::{
     egress::Egress,
-    limit::{ClientKey, Limiter, NameHasher, address_key},
+    limit::{Batch, ClientKey, Limiter, NameHasher, address_key, machine_key},
     rejections::{Reason, RejectionCounters},
 };
 use crate::{
@@ -63,6 +63,8 @@ pub struct Caller {
     pub who: Who,
     /// Under which name it is charged.
     pub charged: ClientKey,
+    /// Set while it sends a batch, whose calls the rate limits admit as one request.
+    pub(crate) batch: Option<Batch>,
     /// Whether it calls over QUIC: `model_control` is about HTTP and gRPC.
     pub(crate) is_peer: bool,
     /// What its request says about leaving the cluster.
@@ -180,8 +182,9 @@ impl Auth {
     pub fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Rejection> {
         let config = self.config.get();
         let address = proxies::client(origin.address, headers, &config.trusted_proxies);
-        let caller =
-            |who, charged| Ok(Caller { address, who, charged, is_peer: false, egress: Egress::of(headers) });
+        let caller = |who, charged| {
+            Ok(Caller { address, who, charged, batch: None, is_peer: false, egress: Egress::of(headers) })
+        };
         if let Some(peer) = &origin.certificate {
             return caller(Who::Certificate(Arc::clone(peer)), ClientKey::Peer(peer.node));
         }
@@ -199,19 +202,26 @@ impl Auth {
                 Err(needed())
             }
             (KeysMode::Optional, Some(name)) => {
-                let name = self.names.hash(name);
-                let address = address_key(address);
+                let address = machine_key(address);
+                let name = self.names.hash_at(name, address);
                 caller(Who::Anonymous, ClientKey::Name { name, address })
             }
-            (KeysMode::Optional, None) => caller(Who::Anonymous, ClientKey::Address(address_key(address))),
+            (KeysMode::Optional, None) => caller(Who::Anonymous, ClientKey::Address(machine_key(address))),
         }
     }
 
     /// Whoever it is that asks for what everybody may see: no key is looked at.
     pub fn anybody(&self, origin: &Origin, headers: &HeaderMap) -> Caller {
         let address = proxies::client(origin.address, headers, &self.config.get().trusted_proxies);
-        let charged = ClientKey::Address(address_key(address));
-        Caller { address, who: Who::Anonymous, charged, is_peer: false, egress: Egress::of(headers) }
+        let charged = ClientKey::Address(machine_key(address));
+        Caller {
+            address,
+            who: Who::Anonymous,
+            charged,
+            batch: None,
+            is_peer: false,
+            egress: Egress::of(headers),
+        }
     }
 
     /// Who calls over QUIC.
@@ -221,6 +231,7 @@ impl Auth {
             address,
             who: Who::Certificate(Arc::clone(peer)),
             charged,
+            batch: None,
             is_peer: true,
             egress: Egress::default(),
         }

@@ -14,7 +14,7 @@ use lineside_wire::{Fault, FaultCode};
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
-    limit::{Client, ClientKey, Overload, Shares, address_key},
+    limit::{Client, ClientKey, Overload, Shares, address_key, network_key},
     rejections::RejectionCounters,
 };
 use crate::{config::LiveConfig, errors::spread};
@@ -84,11 +84,14 @@ impl Capacity {
         self.in_flight.has_room(self.sharer(client)).map_err(|overload| self.overload(overload))
     }
 
-    /// The client whose share of the permits a request uses. An unverified name also counts for its address.
+    /// The client whose share of the permits a request uses. An unverified client also counts for its network.
     fn sharer(&self, client: ClientKey) -> Client {
         let own = self.secret.hash_one(client);
         let group = match client {
-            ClientKey::Name { address, .. } => self.secret.hash_one(ClientKey::Address(address)),
+            ClientKey::Address(address) if network_key(address) == address => own,
+            ClientKey::Name { address, .. } | ClientKey::Address(address) => {
+                self.secret.hash_one(ClientKey::Address(network_key(address)))
+            }
             _ => own,
         };
         Client::of(own, group)

@@ -1,9 +1,8 @@
-//! Rate limits per client and per model, using the `governor` crate's GCRA (generic cell rate algorithm). Pure except
-//! for governor's clock.
+//! Rate limits per client and per model, by GCRA (generic cell rate algorithm). Pure except for the clock.
 //!
 //! | Limit | Counts | Keyed by |
 //! |---|---|---|
-//! | `client` | requests and batch entries | API key, certificate, unverified name, or else address |
+//! | `client` | requests, batch entries and items | API key, certificate, or else address and unverified name |
 //! | `client-bytes` | body bytes | the same |
 //! | `model` | inferences | model, across all clients |
 //! | `failed-keys` | invalid API keys | address |
@@ -11,12 +10,20 @@
 //! The first three are charged in this order, without refunds. A request that the model's limit rejects still counts
 //! for its client, and one that the client's limit rejects uses none of the model's shared quota.
 //!
-//! An *unverified name* is a key that a client presents but the cluster did not issue. Clients can invent names, so
-//! only [`NAMES_PER_ADDRESS`] per address get their own quota, and the rest share the address's. An API key of the
-//! cluster has its own quota at any address.
+//! **A lone client that waits as long as it is told is admitted.** A request is charged in stages, as its head, its body
+//! and its items are read, and can be rejected before its cost is known. Two rules make the wait true all the same:
+//!
+//! - A request needs one token of `client` and of `model`. Whatever else it costs there can become a debt, which delays
+//!   the next request.
+//! - The wait of a rejection covers all three limits, with the worst case for what is not known yet.
+//!
+//! An *unverified name* is a key that a client presents but the cluster did not issue. It counts only together with
+//! its address. Clients can invent names, so only [`NAMES_PER_ADDRESS`] per address get their own quota, and the rest
+//! share the address's. An API key of the cluster has its own quota at any address.
 //!
 //! With `gateway.cluster_limits`, the first three limits apply to all gateways together: see `exchange`.
 
+mod batch;
 mod cluster;
 mod exchange;
 mod live;
@@ -28,13 +35,13 @@ mod store;
 use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use governor::{
-    Quota, RateLimiter,
+    Quota,
     clock::{Clock, Reference as _},
-    middleware::StateInformationMiddleware,
 };
 use lineside_wire::NodeId;
 
 use crate::config::GatewayConfig;
+pub(crate) use batch::Batch;
 use exchange::DELAY_MAX;
 pub use exchange::EXCHANGE_INTERVAL;
 pub(crate) use exchange::Exchange;
@@ -43,7 +50,7 @@ pub(crate) use names::NameHasher;
 pub use report::{Allowance, Allowances, RateLimited};
 pub use shares::Client;
 pub(crate) use shares::{Overload, Shares};
-use store::{Bucket, BucketStore, Charge};
+use store::{Bucket, BucketStore};
 
 #[deprecated(note = "renamed to `Allowance`")]
 #[doc(hidden)]
@@ -62,8 +69,8 @@ pub const FORGET_EVERY: Duration = Duration::from_secs(60);
 /// Invalid API keys allowed per address and minute. A program with a stale key retries more often, and is throttled.
 const FAILED_KEYS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
 
-/// Maximum time for which one large request blocks its client, so that a misconfigured rate cannot block it for a day.
-const DEBT_MAX: Duration = Duration::from_secs(10 * 60);
+/// Maximum debt that reports of other gateways can cause, so that a faulty one cannot block a client for ever.
+const DEBT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The kind of a rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -79,9 +86,9 @@ pub enum Limit {
 pub enum ClientKey {
     /// Exempt: the request was already charged on arrival.
     Paid,
-    /// The hash of an unverified name, and the client's address.
+    /// The hash of an unverified name with the client's address, and that address.
     Name { name: u64, address: u128 },
-    /// An address, as normalised by [`address_key`].
+    /// An address, as normalised by [`machine_key`].
     Address(u128),
     /// A peer over QUIC or HTTPS, by its certificate.
     Peer(NodeId),
@@ -93,7 +100,7 @@ pub enum ClientKey {
     OtherModels,
 }
 
-/// Tokio's clock for governor, so that quotas and timeouts follow the same time.
+/// Tokio's clock, so that quotas and timeouts follow the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock;
 
@@ -108,11 +115,10 @@ impl Clock for TokioClock {
 /// Limits each client to a rate with a burst.
 pub struct Limiter<C: Clock = TokioClock> {
     limit: Limit,
-    limiter: RateLimiter<Charge, BucketStore, C, StateInformationMiddleware>,
     store: BucketStore,
     quota: Quota,
     clock: C,
-    /// The origin of governor's timestamps, or slightly later.
+    /// The origin of the store's timestamps.
     start: C::Instant,
 }
 
@@ -142,11 +148,23 @@ fn quota(rate: NonZeroU32, burst: Option<NonZeroU32>) -> Quota {
     Quota::per_second(rate).allow_burst(burst.unwrap_or(rate))
 }
 
+/// Returns the quota for a rate of the settings, which may be fractional; `None` for 0.
+fn quota_of_setting(rate: f64, burst: Option<NonZeroU32>) -> Option<Quota> {
+    let one_second = NonZeroU32::new(rate.ceil() as u32)?;
+    if rate.fract() == 0.0 {
+        return Some(quota(one_second, burst));
+    }
+    let interval = Duration::try_from_secs_f64(rate.recip()).ok()?;
+    Some(Quota::with_period(interval)?.allow_burst(burst.unwrap_or(one_second)))
+}
+
+fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
 impl<C: Clock + Clone> Limiter<C> {
     fn with_clock(limit: Limit, quota: Quota, clients_max: usize, clock: C) -> Self {
-        let store = BucketStore::new(clients_max);
-        let limiter = RateLimiter::new(quota, store.clone(), clock.clone());
-        Self { limit, limiter, store, quota, start: clock.now(), clock }
+        Self { limit, store: BucketStore::new(clients_max), quota, start: clock.now(), clock }
     }
 
     /// Charges `count` tokens, all or none.
@@ -154,46 +172,83 @@ impl<C: Clock + Clone> Limiter<C> {
     /// A charge larger than the burst could never pass plain GCRA. It is admitted when the bucket is full, and the
     /// excess becomes a debt that delays the client's next request.
     pub fn charge(&self, client: ClientKey, count: u64) -> Result<Allowance, RateLimited> {
-        let burst = self.quota.burst_size();
-        let within_burst = u32::try_from(count).unwrap_or(u32::MAX).min(burst.get());
-        let Some(within_burst) = NonZeroU32::new(within_burst) else {
+        if count == 0 {
             return Ok(Allowance::full(self.limit, self.quota));
-        };
-        let checked = self
-            .limiter
-            .check_key_n(&Charge { client, count }, within_burst)
-            .expect("no more than the burst");
-        let snapshot = checked.map_err(|not_until| {
-            RateLimited::new(self.limit, self.quota, not_until.wait_time_from(self.clock.now()))
-        })?;
-        let interval = self.quota.replenish_interval();
-        let excess = count.saturating_sub(u64::from(burst.get()));
-        let debt = u32::try_from(excess).map_or(DEBT_MAX, |excess| interval.saturating_mul(excess));
-        let debt = debt.min(DEBT_MAX);
-        if !debt.is_zero() {
-            self.store.add_debt(client, debt);
         }
-        Ok(Allowance::new(self.limit, self.quota, snapshot.remaining_burst_capacity(), debt))
+        self.charge_if(client, count, count, 0)
+    }
+
+    /// Charges `count` tokens if the bucket holds `required`, not counting the `paid` ones that the same request took.
+    ///
+    /// Each stage of a request is checked, so that requests that arrive together cannot all run into debt.
+    fn charge_if(
+        &self,
+        client: ClientKey,
+        count: u64,
+        required: u64,
+        paid: u64,
+    ) -> Result<Allowance, RateLimited> {
+        let now = self.now();
+        let decide = |full_at: u64| {
+            let wait = self.wait(full_at.saturating_sub(self.replenish_ns(paid)), required, now);
+            wait.is_zero().then(|| full_at.max(now).saturating_add(self.replenish_ns(count)))
+        };
+        match self.store.charge(client, count, paid == 0, decide) {
+            Ok(full_at) => Ok(self.allowance(full_at, now)),
+            Err(full_at) => Err(RateLimited::new(self.limit, self.quota, self.wait(full_at, required, now))),
+        }
+    }
+
+    /// Returns the time until a bucket holds `required` tokens, or is full if that is more than the burst.
+    fn wait(&self, full_at: u64, required: u64, now: u64) -> Duration {
+        let spare = self.replenish_ns(self.burst().saturating_sub(required));
+        Duration::from_nanos(full_at.saturating_sub(now).saturating_sub(spare))
+    }
+
+    /// Returns the time until `client`, or else every client, has `required` tokens. Later reports do not extend it.
+    fn promise(&self, client: Option<ClientKey>, required: u64) -> Duration {
+        let full_at = client.map_or_else(|| self.store.promise_all(), |client| self.store.promise(client));
+        self.wait(full_at, required, self.now())
+    }
+
+    fn allowance(&self, full_at: u64, now: u64) -> Allowance {
+        let (used, capacity) = (full_at.saturating_sub(now), self.replenish_ns(self.burst()));
+        let remaining =
+            u32::try_from(capacity.saturating_sub(used) / self.replenish_ns(1)).unwrap_or(u32::MAX);
+        Allowance::new(self.limit, self.quota, remaining, Duration::from_nanos(used.saturating_sub(capacity)))
     }
 
     /// Evicts the buckets that are full again.
     pub fn forget_idle(&self) {
-        self.limiter.retain_recent();
+        self.store.forget_full(self.now());
     }
 
     /// Charges a cluster bucket with `count` tokens that a gateway admitted within the last `age`.
     fn charge_cluster(&self, bucket: Bucket, count: u64, age: Duration) {
         // Usage that may be older than `DELAY_MAX` is discounted by what was replenished in the excess time.
-        let cost = self.replenish_time(count).saturating_sub(age.saturating_sub(DELAY_MAX));
-        let ahead_max = self.replenish_time(self.quota.burst_size().get().into()) + DEBT_MAX + DELAY_MAX;
-        let now = Duration::from(self.clock.now().duration_since(self.start));
-        self.store.charge_cluster(bucket, |full_at| (full_at.max(now) + cost).min(now + ahead_max));
+        let cost = self.replenish_ns(count).saturating_sub(nanoseconds(age.saturating_sub(DELAY_MAX)));
+        let ahead_max = nanoseconds(self.replenish_time(self.burst()) + DEBT_MAX + DELAY_MAX);
+        let now = self.now();
+        let latest = now.saturating_add(ahead_max);
+        self.store.charge_cluster(bucket, |full_at| full_at.max(now).saturating_add(cost).min(latest));
     }
 
-    /// Returns the time to replenish `count` tokens. As in governor, each takes at least a nanosecond.
     fn replenish_time(&self, count: u64) -> Duration {
-        let interval_ns = u64::try_from(self.quota.replenish_interval().as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(interval_ns.max(1).saturating_mul(count))
+        Duration::from_nanos(self.replenish_ns(count))
+    }
+
+    /// Returns the time to replenish `count` tokens. Each takes at least a nanosecond.
+    fn replenish_ns(&self, count: u64) -> u64 {
+        nanoseconds(self.quota.replenish_interval()).max(1).saturating_mul(count)
+    }
+
+    fn burst(&self) -> u64 {
+        self.quota.burst_size().get().into()
+    }
+
+    /// Returns the nanoseconds since [`Self::start`].
+    fn now(&self) -> u64 {
+        self.clock.now().duration_since(self.start).as_u64()
     }
 }
 
@@ -208,10 +263,10 @@ impl Limits {
     /// Creates the limiters of `config`, reusing those of `previous` whose quota is unchanged.
     pub fn new(config: &GatewayConfig, previous: Option<&Self>) -> Self {
         let reuse_or_new = |limit, rate, burst, previous: Option<&Arc<Limiter>>| {
-            let rate = NonZeroU32::new(rate)?;
-            match previous.filter(|previous| previous.quota == quota(rate, burst)) {
+            let quota = quota_of_setting(rate, burst)?;
+            match previous.filter(|previous| previous.quota == quota) {
                 Some(same) => Some(Arc::clone(same)),
-                None => Some(Arc::new(Limiter::new(limit, rate, burst))),
+                None => Some(Arc::new(Limiter::with_clock(limit, quota, CLIENTS_MAX, TokioClock))),
             }
         };
         Self {
@@ -223,7 +278,7 @@ impl Limits {
             ),
             bytes: reuse_or_new(
                 Limit::ClientBytes,
-                config.bytes_per_second,
+                f64::from(config.bytes_per_second),
                 None,
                 previous.and_then(|limits| limits.bytes.as_ref()),
             ),
@@ -242,29 +297,67 @@ impl<C: Clock + Clone> Limits<C> {
     ///
     /// `key_limiter` replaces the default `client` limiter. `model_key` maps a model name to its key; its second
     /// argument tests whether a key already has a bucket.
-    pub fn charge(
+    pub(crate) fn charge(
         &self,
         client: ClientKey,
         key_limiter: Option<&Limiter<C>>,
+        batch: Option<&Batch>,
         cost: Cost<'_>,
         model_key: impl FnOnce(&str, &dyn Fn(ClientKey) -> bool) -> ClientKey,
         allowances: &mut Allowances,
     ) -> Result<(), RateLimited> {
+        let model = self.model.as_deref().zip(cost.model);
+        let model =
+            model.map(|(limiter, name)| (limiter, model_key(name, &|key| limiter.store.contains(key))));
+        let overdraw = |limiter: &Limiter<C>, key: ClientKey, count: u64, paid: u64| match batch {
+            Some(batch) => batch.charge(key, count, |paid| limiter.charge_if(key, count, 1, paid)),
+            None => limiter.charge_if(key, count, 1, paid),
+        };
+        let with_wait = |limited: RateLimited| {
+            limited.at_least(self.promise(client, key_limiter, cost.bytes, model.map(|(_, key)| key)))
+        };
         if let Some(limiter) = key_limiter.or(self.client.as_deref())
-            && cost.calls > 0
+            && (cost.calls > 0 || cost.items > 0)
         {
-            allowances.note(limiter.charge(client, cost.calls.into()))?;
+            // Items without a call belong to one that was charged on arrival.
+            let (count, paid) = (u64::from(cost.calls) + u64::from(cost.items), u64::from(cost.calls == 0));
+            allowances.note(overdraw(limiter, client, count, paid)).map_err(with_wait)?;
         }
         if let Some(limiter) = &self.bytes
             && cost.bytes > 0
         {
-            allowances.note(limiter.charge(client, cost.bytes))?;
+            allowances.note(limiter.charge(client, cost.bytes)).map_err(with_wait)?;
         }
-        if let (Some(limiter), Some(name)) = (&self.model, cost.model) {
-            let key = model_key(name, &|key| limiter.store.contains(key));
-            allowances.note(limiter.charge(key, 1))?;
+        if let Some((limiter, key)) = model {
+            allowances.note(overdraw(limiter, key, 1, 0)).map_err(with_wait)?;
         }
         Ok(())
+    }
+
+    /// Returns the time after which every limit admits a request of `client`.
+    ///
+    /// `bytes` is 0 while the body is not known, which may then need the whole bucket: one second's worth. Without
+    /// `model`, the request may name any.
+    fn promise(
+        &self,
+        client: ClientKey,
+        key_limiter: Option<&Limiter<C>>,
+        bytes: u64,
+        model: Option<ClientKey>,
+    ) -> Duration {
+        let bytes = if bytes == 0 { u64::MAX } else { bytes };
+        let waits = [
+            key_limiter.or(self.client.as_deref()).map(|limiter| limiter.promise(Some(client), 1)),
+            self.bytes.as_deref().map(|limiter| limiter.promise(Some(client), bytes)),
+            self.model.as_deref().map(|limiter| limiter.promise(model, 1)),
+        ];
+        waits.into_iter().flatten().max().unwrap_or_default()
+    }
+
+    /// Returns what is left of the `client` limit, if there is one, without charging it.
+    fn allowance(&self, client: ClientKey, key_limiter: Option<&Limiter<C>>) -> Option<Allowance> {
+        let limiter = key_limiter.or(self.client.as_deref())?;
+        Some(limiter.allowance(limiter.store.full_at(client), limiter.now()))
     }
 
     pub fn forget_idle(&self) {
@@ -280,29 +373,48 @@ impl<C: Clock + Clone> Limits<C> {
     }
 }
 
-/// Returns the key that identifies a machine: its IPv4 address, or its IPv6 /64, since one machine can own a whole /64.
-pub(crate) fn address_key(address: IpAddr) -> u128 {
+/// Returns the key of a machine's quota. It is the whole address, because the machines of a LAN share one IPv6 /64.
+pub(crate) fn machine_key(address: IpAddr) -> u128 {
     match address.to_canonical() {
         IpAddr::V4(address) => u128::from(address.to_bits()),
-        IpAddr::V6(address) => address.to_bits() >> 64 << 64,
+        IpAddr::V6(address) => address.to_bits(),
     }
+}
+
+/// Returns the key for the addresses that one machine can own: an IPv4 address, or an IPv6 /64.
+pub(crate) fn network_key(machine_key: u128) -> u128 {
+    if machine_key >> 64 == 0 { machine_key } else { machine_key >> 64 << 64 }
+}
+
+/// Returns the [`network_key`] of an address.
+pub(crate) fn address_key(address: IpAddr) -> u128 {
+    network_key(machine_key(address))
 }
 
 /// What a request costs its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cost<'a> {
-    /// Number of calls, or of entries in a batch. 0 if only the bytes and the model remain to be charged.
+    /// Number of calls. 0 if the request's call was charged on arrival.
     pub calls: u32,
+    /// Texts, documents or generations beyond the first, each of which counts as a call.
+    pub items: u32,
     /// Length of the body.
     pub bytes: u64,
-    /// The model to run, if any. It is charged one inference regardless of `calls`.
+    /// The model to run, if any. It is charged one inference regardless of `items`.
     pub model: Option<&'a str>,
 }
 
 impl Cost<'_> {
     /// One call whose body is not read yet.
-    pub const ONE: Self = Self { calls: 1, bytes: 0, model: None };
+    pub const ONE: Self = Self { calls: 1, items: 0, bytes: 0, model: None };
+
+    /// A body or a message, without its calls.
+    pub const fn of_bytes(bytes: u64) -> Self {
+        Self { calls: 0, items: 0, bytes, model: None }
+    }
 }
 
+#[cfg(test)]
+mod retry_tests;
 #[cfg(test)]
 mod tests;

@@ -229,6 +229,15 @@ impl Operation {
         self.works && self.permission == Some(Permission::Infer)
     }
 
+    /// Whether it uses up its caller's quota. The files of a page and probes do not: nobody repeats them after a 429.
+    pub const fn is_charged(&self) -> bool {
+        !self.is_free
+            && !matches!(
+                self.endpoint,
+                Endpoint::Page | Endpoint::Docs | Endpoint::OpenApi | Endpoint::ModelReady
+            )
+    }
+
     /// The status with which it gives a job in place of a response.
     pub fn job_status(&self) -> Option<u16> {
         self.receipt.or(self.runs_model().then_some(202))

@@ -59,14 +59,17 @@ pub fn answer<'a>(
         let _permit = ctx.enter()?;
         let body = Body::read(bytes).await;
         let document = body.document();
-        let mut context =
-            RpcContext::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
+        let entries = document.entries().len();
+        let in_batch = (entries > 1).then(|| ctx.caller.in_batch(1));
+        let caller = in_batch.as_ref().unwrap_or(ctx.caller);
+        let mut context = RpcContext::new(shard, caller, Wire::Http, ctx.arrived(), entries);
         context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
         (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
         context.affinity = headers::affinity(&ctx.head.headers)?;
         // The request has paid for its first call at the gateway, and has that one's place.
         context.paid = AtomicBool::new(true);
-        let answered = document.answer(|call| context.call(call)).await;
+        let retry_after = || shard.shared.limits.retry_after(caller);
+        let answered = document.answer_limited(|call| context.call(call), retry_after).await;
         // The request is no longer held, so the answer may take its room.
         drop((body, room));
         let mut answer = match answered {

@@ -116,15 +116,18 @@ impl Session {
             Err(fault) => return self.refuse(document, &fault).await,
         };
         let entries = document.entries().len();
+        let caller = if entries > 1 { caller.in_batch(0) } else { caller };
         let mut context = RpcContext::new(shard, &caller, Wire::Socket, Instant::now(), entries);
         (context.timeout, context.traceparent, context.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
         context.id.clone_from(&self.asking.id);
         context.items = Some(self.outbox.clone());
-        let cost = Cost { calls: 0, bytes, model: None };
-        let refused = shard.charge(&caller, cost).err();
+        let refused = shard.charge(&caller, Cost::of_bytes(bytes)).err();
         let watches = Mutex::default();
-        let answered = document.answer(|call| self.call(&context, refused.as_ref(), &watches, call)).await;
+        let retry_after = || shard.shared.limits.retry_after(&caller);
+        let answered = document
+            .answer_limited(|call| self.call(&context, refused.as_ref(), &watches, call), retry_after)
+            .await;
         // The message is no longer held, so the answer may take its room.
         drop((body, room));
         if let Some(json) = answered {

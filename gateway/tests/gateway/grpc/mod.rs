@@ -14,7 +14,7 @@ use lineside_gateway_grpc::messages as inference;
 #[path = "generated/inference.rs"]
 mod generated;
 
-mod client;
+pub(crate) mod client;
 mod infer;
 mod limits;
 mod models;

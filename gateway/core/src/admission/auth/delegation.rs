@@ -20,7 +20,7 @@ const LASTING_METHODS: [&str; 8] = [
 ];
 
 /// Requests per second, and at once.
-type Quota = (u32, u32);
+type Quota = (f64, u32);
 
 /// The bounds of the keys that one caller manages.
 pub struct Delegation {
@@ -57,13 +57,12 @@ impl Auth {
             Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
         };
         let config = self.config.get();
-        let set = |number: u32| (number > 0).then_some(number);
         Delegation {
             is_login: own.as_ref().is_some_and(|key| self.is_login(key)),
             has_passphrase: self.has_passphrase(caller),
             is_ca_locked: false,
             own,
-            default_quota: quota(set(config.rate_per_second), set(config.burst)),
+            default_quota: (config.rate_per_second > 0.0).then_some((config.rate_per_second, config.burst)),
             now: seconds(self.clock.now()),
         }
     }
@@ -173,7 +172,7 @@ impl Delegation {
 }
 
 fn quota(rate: Option<u32>, burst: Option<u32>) -> Option<Quota> {
-    rate.map(|rate| (rate, burst.unwrap_or(rate)))
+    rate.map(|rate| (f64::from(rate), burst.unwrap_or(rate)))
 }
 
 fn covers_models(own: &ApiKey, pattern: &str) -> bool {
@@ -239,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_rate_of_its_own_does_not_lift_that_of_the_gateway() {
-        let own = Delegation { default_quota: Some((10, 20)), ..of(&["*"], &["infer"], None) };
+        let own = Delegation { default_quota: Some((10.0, 20)), ..of(&["*"], &["infer"], None) };
         let with = |rate, burst| own.order(KeyRequest { rate, burst, ..asking(&["infer"]) }).is_ok();
         assert!(with(None, None) && with(Some(10), Some(20)));
         assert!(!with(Some(11), None) && !with(Some(1), Some(21)));

@@ -7,7 +7,10 @@ use lineside_jobs::Owner;
 use lineside_wire::{Role, gateway_method};
 
 use super::{Caller, Who};
-use crate::admission::{egress::Egress, limit::ClientKey};
+use crate::admission::{
+    egress::Egress,
+    limit::{Batch, ClientKey},
+};
 
 impl Caller {
     /// A caller without a connection of its own, who was authenticated and charged before: the owner of a job that runs,
@@ -17,6 +20,7 @@ impl Caller {
             address: Ipv4Addr::LOCALHOST.into(),
             who,
             charged: ClientKey::Paid,
+            batch: None,
             is_peer: false,
             egress: Egress::default(),
         }
@@ -26,6 +30,12 @@ impl Caller {
     #[must_use]
     pub fn with_headers(self, headers: &HeaderMap) -> Self {
         Self { egress: Egress::of(headers), ..self }
+    }
+
+    /// The same caller for the calls of one batch, of which it has already been charged `paid`.
+    #[must_use]
+    pub fn in_batch(&self, paid: u64) -> Self {
+        Self { batch: Some(Batch::new(self.charged, paid)), ..self.clone() }
     }
 
     /// The same caller, whose requests stay in the cluster if `is_local_only`.

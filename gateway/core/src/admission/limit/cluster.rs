@@ -49,7 +49,10 @@ impl RateLimits {
     /// Returns the configured limits, in the order of [`UsageReport::settings`].
     pub fn limit_settings(&self) -> [u32; 4] {
         let config = self.config.get();
-        [config.rate_per_second, config.burst, config.bytes_per_second, config.model_rate_per_second]
+        // Settings are only compared. The bits of a fractional rate exceed every whole rate that can be set.
+        let encode = |rate: f64| if rate.fract() == 0.0 { rate as u32 } else { (rate as f32).to_bits() };
+        let [client, model] = [config.rate_per_second, config.model_rate_per_second].map(encode);
+        [client, config.burst, config.bytes_per_second, model]
     }
 
     fn collect(&self, exchange: &mut Exchange, now: Instant) {
@@ -84,10 +87,10 @@ mod tests {
     fn gateway(now: Instant) -> Arc<Shared> {
         let shared = Shared::new(GatewayConfig {
             cluster_limits: true,
-            rate_per_second: 1,
+            rate_per_second: 1.0,
             burst: 5,
             bytes_per_second: 1024,
-            model_rate_per_second: 1,
+            model_rate_per_second: 1.0,
             ..GatewayConfig::default()
         });
         shared.auth.set_keys(vec![key()]);
@@ -108,7 +111,7 @@ mod tests {
             let (limits, keys) = (shared.limits.limits.load(), shared.auth.keys.load());
             let name = ClientKey::Name { name: shared.limits.names.hash(b"sk-secret"), address: 7 };
             let (client, model) = (limits.get(Limit::Client).unwrap(), limits.get(Limit::Model).unwrap());
-            let bytes = Cost { calls: 0, bytes: 500 << 10, model: None };
+            let bytes = Cost::of_bytes(500 << 10);
             let left = &mut Allowances::default();
             [
                 client.charge(name, 500).is_ok(),
@@ -116,7 +119,7 @@ mod tests {
                 client.charge(ClientKey::Peer(peer), 500).is_ok(),
                 client.charge(ClientKey::Key([3; 8]), 500).is_ok(),
                 keys.limit_of(&key()).unwrap().charge(ClientKey::Key([1; 8]), 500).is_ok(),
-                limits.charge(name, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
+                limits.charge(name, None, None, bytes, |_, _| ClientKey::OtherModels, left).is_ok(),
                 model.charge(ClientKey::Model(shared.limits.names.hash(b"add")), 500).is_ok(),
                 model.charge(ClientKey::OtherModels, 500).is_ok(),
             ]
@@ -135,6 +138,16 @@ mod tests {
         assert_eq!(shared.limits.usage_report(now), None);
         shared.limits.count_usage(now);
         assert_eq!(shared.limits.usage_report(now).unwrap().counters, []);
+    }
+
+    #[test]
+    fn whole_rates_are_reported_as_they_are_and_fractional_ones_differ_from_all_others() {
+        let settings = |rate_per_second: f64| {
+            Shared::new(GatewayConfig { rate_per_second, ..GatewayConfig::default() }).limits.limit_settings()
+        };
+        assert_eq!(settings(900.0), [900, 100, 0, 0]);
+        let fractional = [0.0001, 0.5, 1.5].map(|rate| settings(rate)[0]);
+        assert!(1_000_000 < fractional[0] && fractional[0] < fractional[1] && fractional[1] < fractional[2]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Cluster-wide rate limits: counts what this gateway admits, and charges what its peers report. Pure.
 //!
 //! ```text
-//! request ─► governor ─► pending usage ─► counters ─► report ─► peers
+//! request ─► limiter ──► pending usage ─► counters ─► report ─► peers
 //!               ▲             │
 //!               └── cluster bucket ◄─ counter deltas ◄─ reports of peers
 //! ```
@@ -9,11 +9,13 @@
 //! Beside its local bucket, each client has a *cluster bucket*, which is charged with the usage of all gateways as it
 //! becomes known. Delayed usage looks like a burst, so this bucket is deeper by [`DELAY_MAX`]. Usage that may be older
 //! than that is discounted by the tokens replenished in the excess time. The cluster bucket's debt thus never exceeds
-//! that of an exact central limiter, and the local bucket's debt is raised to match it. Hence:
+//! that of an exact central limiter, and the local bucket's debt is raised to match it when a request arrives. Hence:
 //!
 //! - A client within its limit is never rejected, however late or lost reports are.
 //! - While each report arrives within [`DELAY_MAX`] of the request for the one before, `n` gateways admit at most
-//!   `rate × t + n × (burst + rate × DELAY_MAX)` in any time `t`.
+//!   `rate × t + n × (burst + rate × DELAY_MAX)` in any time `t`, and the excess of one large request each.
+//! - A client that was told to wait is admitted after that wait, whatever is reported meanwhile. That adds one request
+//!   per gateway to the bound.
 //! - No gateway admits more than it would alone.
 
 use std::{

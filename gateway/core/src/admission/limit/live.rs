@@ -1,10 +1,13 @@
 //! The gateway's current rate limits, shared by all its shards and replaced on reload.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 
-use super::{Allowances, ClientKey, Cost, Exchange, Limits, NameHasher, RateLimited};
+use super::{Allowances, ClientKey, Cost, Exchange, Limiter, Limits, NameHasher, RateLimited};
 use crate::{
     admission::{
         auth::{Caller, KeyRing, Who},
@@ -72,10 +75,32 @@ impl RateLimits {
             let key = ClientKey::Model(self.names.hash(name.as_bytes()));
             if has_bucket(key) || is_known_model(name) { key } else { ClientKey::OtherModels }
         };
-        let charged = self.limits.load().charge(caller.charged, key_limiter, cost, model_key, allowances);
+        let batch = caller.batch.as_ref();
+        let charged =
+            self.limits.load().charge(caller.charged, key_limiter, batch, cost, model_key, allowances);
         charged.map_err(|limited| {
             self.rejections.limited(limited.limit);
             limited.with_jitter(rand::random())
         })
     }
+
+    /// Records the remaining quota of `caller` in `allowances`, without charging it.
+    pub fn report(&self, caller: &Caller, allowances: &mut Allowances) {
+        let keys = self.keys.load();
+        if let Some(allowance) = self.limits.load().allowance(caller.charged, limiter_of(&keys, caller)) {
+            allowances.record(allowance);
+        }
+    }
+
+    /// Returns the time after which every limit admits any request of `caller`, who has been rejected.
+    pub fn retry_after(&self, caller: &Caller) -> Duration {
+        let keys = self.keys.load();
+        self.limits.load().promise(caller.charged, limiter_of(&keys, caller), 0, None)
+    }
+}
+
+/// Returns the limiter of the caller's API key, if that has its own rate.
+fn limiter_of<'a>(keys: &'a KeyRing, caller: &Caller) -> Option<&'a Limiter> {
+    let Who::Key(key) = &caller.who else { return None };
+    keys.limit_of(key)
 }

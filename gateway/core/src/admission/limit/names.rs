@@ -24,16 +24,27 @@ impl NameHasher {
         Self { config, secret: RandomState::new() }
     }
 
-    /// Returns the bucket key of `name`.
-    ///
-    /// Gateways that share their limits need a common, one-way hash. A gateway that does not uses a cheaper one.
+    /// Returns the bucket key of a model's name.
     pub(crate) fn hash(&self, name: &[u8]) -> u64 {
+        self.hash_parts(&[name])
+    }
+
+    /// Returns the bucket key of an unverified name. It depends on the address, because any machine can present any
+    /// name, and many clients send the same placeholder.
+    pub(crate) fn hash_at(&self, name: &[u8], address: u128) -> u64 {
+        self.hash_parts(&[address.to_be_bytes().as_slice(), name])
+    }
+
+    /// Gateways that share their limits need a common, one-way hash. A gateway that does not uses a cheaper one.
+    fn hash_parts(&self, parts: &[&[u8]]) -> u64 {
         if !self.config.get().cluster_limits {
-            return self.secret.hash_one(name);
+            return self.secret.hash_one(parts);
         }
         let mut context = Context::new(&SHA256);
         context.update(NAME_CONTEXT);
-        context.update(name);
+        for part in parts {
+            context.update(part);
+        }
         u64::from_be_bytes(*context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 }

@@ -67,9 +67,9 @@ fn window(quota: Quota) -> u64 {
 pub struct RateLimited {
     pub limit: Limit,
     quota: Quota,
-    /// Time until the request would be admitted.
+    /// Time until this limit would admit the request.
     pub(super) wait: Duration,
-    /// The wait that is reported to the client, including jitter.
+    /// The wait that is reported to the client. It covers the other limits too, and includes jitter.
     pub(super) retry_after: Duration,
 }
 
@@ -78,9 +78,15 @@ impl RateLimited {
         Self { limit, quota, wait, retry_after: wait }
     }
 
+    /// Extends the reported wait to `wait`.
+    pub(super) fn at_least(self, wait: Duration) -> Self {
+        Self { retry_after: self.retry_after.max(wait), ..self }
+    }
+
     /// Adds jitter to the reported wait. `random` is from 0 to 1.
     pub(crate) fn with_jitter(self, random: f64) -> Self {
-        Self { retry_after: self.wait + self.wait.mul_f64(JITTER_MAX * random.clamp(0.0, 1.0)), ..self }
+        let jitter = self.retry_after.mul_f64(JITTER_MAX * random.clamp(0.0, 1.0));
+        Self { retry_after: self.retry_after + jitter, ..self }
     }
 
     /// Describes the exceeded limit and the remedy.
@@ -88,19 +94,20 @@ impl RateLimited {
         let name = self.limit.name();
         let burst = self.quota.burst_size();
         let per_second = 1e9 / self.quota.replenish_interval().as_nanos().max(1) as f64;
-        let rate = per_second.round();
+        // The interval is in whole nanoseconds, which distorts the fractions of high rates.
+        let rate = if per_second < 100.0 { (per_second * 1e4).round() / 1e4 } else { per_second.round() };
         match self.limit {
             Limit::Client => format!(
-                "too many requests from this client: the limit \"{name}\" allows {rate} a second and {burst} at once; \
-                 wait, or send more rows in one request"
+                "too many requests from this client: the limit \"{name}\" allows {rate} a second and {burst} at once, \
+                 and counts each text or document; wait, or raise gateway.rate_per_second or the API key's own rate"
             ),
             Limit::ClientBytes => format!(
-                "too many bytes from this client: the limit \"{name}\" allows {rate} bytes a second; wait, or send \
-                 smaller requests (binary tensors are shorter than JSON)"
+                "too many bytes from this client: the limit \"{name}\" allows {rate} bytes a second; wait, send \
+                 smaller requests (binary tensors are shorter than JSON), or raise gateway.bytes_per_second"
             ),
             Limit::Model => format!(
                 "too many inferences of this model by all clients together: the limit \"{name}\" allows {rate} a \
-                 second; wait, or send more rows in one request"
+                 second; wait, send more rows in one request, or raise gateway.model_rate_per_second"
             ),
             Limit::FailedKeys => format!(
                 "too many invalid API keys from this address: the limit \"{name}\" allows {burst} a minute; \
@@ -141,12 +148,16 @@ impl Allowances {
                 Allowance { remaining: 0, reset_seconds, ..Allowance::full(limit, quota) }
             }
         };
+        self.record(allowance);
+        result.map(drop)
+    }
+
+    pub(super) fn record(&mut self, allowance: Allowance) {
         if let Some(slot) =
             self.0.iter_mut().find(|slot| slot.is_none_or(|existing| existing.limit == allowance.limit))
         {
             *slot = Some(allowance);
         }
-        result.map(drop)
     }
 
     /// Returns whether no limit was charged.

@@ -36,12 +36,12 @@ impl Names {
     }
 
     fn named(&self, name: impl std::hash::Hash, from: &str) -> ClientKey {
-        ClientKey::Name { name: self.0.hash_one(name), address: address_key(address(from)) }
+        ClientKey::Name { name: self.0.hash_one(name), address: machine_key(address(from)) }
     }
 }
 
 fn nameless(from: &str) -> ClientKey {
-    ClientKey::Address(address_key(address(from)))
+    ClientKey::Address(machine_key(address(from)))
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn what_is_larger_than_the_burst_is_let_through_once_and_paid_off() {
     assert!(limiter.charge(press, 3_500).is_err());
     clock.advance(Duration::from_millis(501));
     assert!(limiter.charge(press, u64::MAX).is_ok());
-    assert!(limiter.charge(press, 1).unwrap_err().wait <= DEBT_MAX + Duration::from_secs(1));
+    assert!(DEBT_MAX < limiter.charge(press, 1).unwrap_err().wait, "no debt is forgiven");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn who_invents_names_gets_a_bounded_share_and_nobody_else_pays() {
     let flood = |from: u32| (from..from + 2_000).filter(|i| limiter.charge(invented(*i), 1).is_ok()).count();
     // Each name once: so many have a quota of their own, the others share that of the address.
     assert_eq!(flood(0), NAMES_PER_ADDRESS as usize + 5);
-    assert_eq!(limiter.limiter.len(), NAMES_PER_ADDRESS as usize + 1);
+    assert_eq!(limiter.store.bucket_count(), NAMES_PER_ADDRESS as usize + 1);
     assert!(limiter.charge(nameless("10.0.0.1"), 1).is_err());
     // Names that came before, names of other machines and keys of the cluster are served on.
     assert!(limiter.charge(invented(0), 1).is_ok());
@@ -123,24 +123,51 @@ fn who_invents_names_gets_a_bounded_share_and_nobody_else_pays() {
     assert!(served <= rates, "{served} were served, but {rates} is the most");
     clock.advance(FORGET_EVERY);
     limiter.forget_idle();
-    assert_eq!(limiter.limiter.len(), 0);
+    assert_eq!(limiter.store.bucket_count(), 0);
 }
 
 #[test]
-fn a_known_name_keeps_its_quota_wherever_it_comes_from() {
-    let (limiter, _) = limiter(1, 2, 100);
-    let names = Names::new();
-    assert!(limiter.charge(names.named("press", "10.0.0.1"), 1).is_ok());
-    assert!(limiter.charge(names.named("press", "10.0.0.2"), 1).is_ok());
-    assert!(limiter.charge(names.named("press", "10.0.0.3"), 1).is_err());
-}
-
-#[test]
-fn an_ipv6_machine_cannot_multiply_itself_within_its_network() {
-    let first = nameless("fd00:1:2:3::1");
-    assert_eq!(first, nameless("fd00:1:2:3:ffff::9"));
-    assert_ne!(first, nameless("fd00:1:2:4::1"));
+fn machines_of_one_ipv6_network_have_their_own_quotas_and_share_its_connections() {
+    let [first, second, other] = ["fd00:1:2:3::1", "fd00:1:2:3:ffff::9", "fd00:1:2:4::1"];
+    assert_ne!(nameless(first), nameless(second));
+    assert_eq!(address_key(address(first)), address_key(address(second)));
+    assert_ne!(address_key(address(first)), address_key(address(other)));
     assert_eq!(nameless("::ffff:10.0.0.1"), nameless("10.0.0.1"));
+}
+
+#[test]
+fn a_rate_below_one_admits_a_request_per_interval() {
+    let (clock, quota) = (FakeRelativeClock::default(), quota_of_setting(0.25, None).unwrap());
+    let limiter = Limiter::with_clock(Limit::Model, quota, 100, clock.clone());
+    assert!(limiter.charge(ClientKey::OtherModels, 1).is_ok());
+    let limited = limiter.charge(ClientKey::OtherModels, 1).unwrap_err();
+    assert_eq!(limited.wait, Duration::from_secs(4));
+    assert!(Fault::from(limited).message.contains("allows 0.25 a second"));
+    clock.advance(limited.wait);
+    assert!(limiter.charge(ClientKey::OtherModels, 1).is_ok());
+    assert_eq!(quota_of_setting(0.0, None), None);
+}
+
+#[test]
+fn of_large_requests_that_arrive_together_only_one_runs_into_debt() {
+    let limits = limits(10, 100, 100);
+    let charge = |cost| {
+        let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
+        limits.charge(ClientKey::Key([1; 8]), None, None, cost, key, &mut Allowances::default())
+    };
+    let (head, texts) = (Cost::ONE, Cost { calls: 0, items: 999, ..Cost::ONE });
+    assert!(charge(head).is_ok() && charge(head).is_ok() && charge(texts).is_ok());
+    // 1,001 tokens are used, of which 10 were there, and the next request needs one.
+    assert_eq!(charge(texts).unwrap_err().retry_after, Duration::from_secs(992));
+}
+
+#[test]
+fn a_name_beyond_those_of_its_address_is_told_what_the_address_has_left() {
+    let (limiter, _) = limiter(1, 1, 100_000);
+    let name = |name: u32| ClientKey::Name { name: name.into(), address: 7 };
+    assert!((0..=NAMES_PER_ADDRESS).all(|number| limiter.charge(name(number), 1).is_ok()));
+    assert_eq!(limiter.promise(Some(name(99)), 1), Duration::from_secs(1));
+    assert_eq!(limiter.promise(Some(ClientKey::Name { name: 99, address: 8 }), 1), Duration::ZERO);
 }
 
 #[test]
@@ -150,12 +177,13 @@ fn a_flood_of_new_clients_shares_one_bucket_and_old_ones_keep_theirs() {
     assert!(limiter.charge(old, 1).is_ok());
     let taken = (0..2_000_u128).filter(|i| limiter.charge(ClientKey::Address(i << 8), 1).is_ok()).count();
     assert!(taken <= store::SHARDS + 5, "{taken} of the flood came through");
-    assert!(limiter.limiter.len() <= store::SHARDS);
+    assert!(limiter.store.bucket_count() <= store::SHARDS);
     assert!(limiter.charge(old, 1).is_ok(), "an old client paid for the flood");
+    assert!(limiter.charge(ClientKey::Key([2; 8]), 5).is_ok(), "a new API key paid for the flood");
 
     clock.advance(Duration::from_secs(60));
     limiter.forget_idle();
-    assert_eq!(limiter.limiter.len(), 0);
+    assert_eq!(limiter.store.bucket_count(), 0);
 }
 
 /// Limits of `client`, `client-bytes` and `model`, each with a rate and a burst.
@@ -175,9 +203,9 @@ fn each_limit_is_asked_in_its_turn_and_says_who_it_is() {
     let weld = ClientKey::Key([2; 8]);
     let charge = |client, bytes, model: Option<&str>| {
         let key = |name: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::Model(name.len() as u64);
-        let cost = Cost { calls: 1, bytes, model };
+        let cost = Cost { bytes, model, ..Cost::ONE };
         let mut left = Allowances::default();
-        let charged = limits.charge(client, None, cost, key, &mut left);
+        let charged = limits.charge(client, None, None, cost, key, &mut left);
         (charged.map_err(|limited| limited.limit), left)
     };
     assert_eq!(charge(press, 60, Some("weld")).0, Ok(()));
@@ -206,8 +234,10 @@ fn bytes_are_told_as_the_draft_names_them() {
     let limits = limits(4, 100, 2);
     let mut left = Allowances::default();
     let mut headers = HeaderMap::new();
-    let cost = Cost { calls: 0, bytes: 30, model: None };
-    limits.charge(ClientKey::Key([1; 8]), None, cost, |_, _| ClientKey::OtherModels, &mut left).unwrap();
+    let cost = Cost::of_bytes(30);
+    limits
+        .charge(ClientKey::Key([1; 8]), None, None, cost, |_, _| ClientKey::OtherModels, &mut left)
+        .unwrap();
     left.write(&mut headers, false);
     assert_eq!(headers["ratelimit-policy"], "\"client-bytes\";q=100;w=100;qu=\"content-bytes\"");
 }
@@ -218,7 +248,7 @@ fn a_limit_of_its_own_takes_the_place_of_everybodys() {
     let (own, _) = limiter(1, 3, 100);
     let charge = |own| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
-        limits.charge(ClientKey::Key([1; 8]), own, Cost::ONE, key, &mut Allowances::default()).is_ok()
+        limits.charge(ClientKey::Key([1; 8]), own, None, Cost::ONE, key, &mut Allowances::default()).is_ok()
     };
     assert_eq!((0..5).filter(|_| charge(Some(&own))).count(), 3);
     assert_eq!((0..5).filter(|_| charge(None)).count(), 1);
@@ -226,16 +256,16 @@ fn a_limit_of_its_own_takes_the_place_of_everybodys() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_that_stay_the_same_keep_their_counts() {
-    let config = GatewayConfig { rate_per_second: 1, burst: 2, ..GatewayConfig::default() };
+    let config = GatewayConfig { rate_per_second: 1.0, burst: 2, ..GatewayConfig::default() };
     let used = |limits: &Limits| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
         let charge =
-            || limits.charge(ClientKey::Key([1; 8]), None, Cost::ONE, key, &mut Allowances::default());
+            || limits.charge(ClientKey::Key([1; 8]), None, None, Cost::ONE, key, &mut Allowances::default());
         (0..2).filter(|_| charge().is_err()).count()
     };
     let first = Limits::new(&config, None);
     assert_eq!(used(&first), 0);
-    let same = Limits::new(&GatewayConfig { model_rate_per_second: 9, ..config.clone() }, Some(&first));
+    let same = Limits::new(&GatewayConfig { model_rate_per_second: 9.0, ..config.clone() }, Some(&first));
     assert_eq!(used(&same), 2, "what was used up stays used up");
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(used(&same), 1, "a second refills one request");

@@ -1,0 +1,36 @@
+//! Makes the calls of a JSON-RPC batch one request for the rate limits.
+//!
+//! Otherwise its first calls would use up the quota that its last ones need, and a batch that costs more than the burst
+//! could never be served whole.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use super::{Allowance, ClientKey, RateLimited};
+
+/// The tokens that a batch has paid to its client's bucket and to each model's. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Batch(Arc<Mutex<HashMap<ClientKey, u64>>>);
+
+impl Batch {
+    /// Begins a batch for which `client` has already been charged `paid` calls.
+    pub(crate) fn new(client: ClientKey, paid: u64) -> Self {
+        Self(Arc::new(Mutex::new(HashMap::from([(client, paid)]))))
+    }
+
+    /// Calls `charge` with what the batch has paid to `key`, and adds `count` if it succeeds.
+    pub(super) fn charge(
+        &self,
+        key: ClientKey,
+        count: u64,
+        charge: impl FnOnce(u64) -> Result<Allowance, RateLimited>,
+    ) -> Result<Allowance, RateLimited> {
+        let mut payments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid = payments.entry(key).or_default();
+        let allowance = charge(*paid)?;
+        *paid += count;
+        Ok(allowance)
+    }
+}
