@@ -7,6 +7,7 @@
 //!
 //! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
 
+mod chunks;
 mod elasticity;
 mod graphless;
 mod language_model;
@@ -176,6 +177,8 @@ impl ModelOpener {
             is_on_cpu,
         };
         let (elasticity, finding) = version.elasticity(wide);
+        let chunks = version.chunks(&tasks.info());
+        decision.finding.push_str(&chunks);
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
         let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);

@@ -14,6 +14,7 @@
 mod activity;
 mod address;
 mod calls;
+pub mod chunks;
 mod clock;
 mod copies;
 mod decoders;

@@ -41,14 +41,18 @@ impl OpenedVersion<'_> {
         let wide = wide.filter(|_| is_long(tried) || is_unmeasured);
         let finding =
             wide.as_ref().map(|(_, threads)| format!("a long run on an idle node uses {threads} cores"));
-        // Timings exist only where the measurement found a row's result to be the same alone and in a batch.
-        let has_independent_rows = !tried.measured.timings.is_empty()
-            && !scanned.is_dynamically_quantized
-            && settings.sequence.is_none();
-        let is_batching_off = settings.batching.max_size == Some(1);
         // Parts below the best batch size would cost more than their cores give.
-        let part_rows_min = (has_independent_rows && !is_batching_off).then(|| batching.max_size.max(1));
+        let part_rows_min = self.may_split_rows().then(|| batching.max_size.max(1));
         (Elasticity { is_enabled: true, wide, part_rows_min, measured: tried.run }, finding)
+    }
+
+    /// Whether the rows of a request may run apart.
+    pub(super) fn may_split_rows(&self) -> bool {
+        // Timings exist only where the measurement found a row's result to be the same alone and in a batch.
+        let has_independent_rows = !self.tried.measured.timings.is_empty()
+            && !self.scanned.is_dynamically_quantized
+            && self.settings.sequence.is_none();
+        has_independent_rows && self.settings.batching.max_size != Some(1)
     }
 }
 

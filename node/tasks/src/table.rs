@@ -22,14 +22,15 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
     Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskOutput, TaskSpec, Tensor, bytes_elements,
-    bytes_tensor, task_kind,
+    bytes_tensor, chunks, task_kind,
 };
+use tokio::time::Instant;
 
 pub use self::document::rejection;
 pub(crate) use self::settings::Table;
@@ -47,10 +48,15 @@ use crate::{
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
     parameters::{only_input, wanted, whole},
+    report::report_tensor,
 };
 
 /// Largest `top_k`, as for images.
 const TOP_K_MAX: u32 = 1000;
+
+/// Each of a gateway's chunks reads the whole table. So the first runs this many times as long as that took, though not
+/// longer than this many times the time that it was given.
+const READING_TIMES: u32 = 4;
 
 /// The origin of what the model's own file supplies.
 const GRAPH: &str = "the ONNX graph";
@@ -69,6 +75,15 @@ struct TableRequest {
     document: Tensor,
     content_type: String,
     filter: ScoreFilter,
+    part: Part,
+}
+
+/// The rows that a gateway wants of a table that it runs in chunks. By default, all.
+#[derive(Clone, Copy, Debug, Default)]
+struct Part {
+    skip: usize,
+    rows: Option<usize>,
+    time: Option<Duration>,
 }
 
 impl TaskKind for Table {
@@ -148,7 +163,12 @@ impl Handler for TableHandler {
         };
         let top_k = whole(params, "top_k", TOP_K_MAX)?.map(|count| count as usize);
         let filter = ScoreFilter { top_k, threshold: crate::parameters::number(params, "threshold")? };
-        let request = TableRequest { document, content_type, filter };
+        let part = Part {
+            skip: whole(params, chunks::SKIP_ROWS, u32::MAX)?.unwrap_or(0) as usize,
+            rows: whole(params, chunks::ROWS, u32::MAX)?.map(|count| count as usize),
+            time: whole(params, chunks::TIME_US, u32::MAX)?.map(|us| Duration::from_micros(us.into())),
+        };
+        let request = TableRequest { document, content_type, filter, part };
         Ok(TaskRequest(Box::new(move |turn| self.run(&request, turn))))
     }
 
@@ -166,15 +186,34 @@ impl Handler for TableHandler {
 
 impl TableHandler {
     fn run(&self, request: &TableRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
-        let rows = turn.prepare(|| self.read(request)).map_err(TaskError::Sent)?;
-        let mut response = Response::new(&self.outputs, request.filter);
+        let Part { skip, rows: count, time } = request.part;
+        let begun = time.map(|time| (Instant::now(), time));
+        let table = turn.prepare(|| self.read(request)).map_err(TaskError::Sent)?;
+        let until = begun.map(|(begun, time)| {
+            Instant::now() + (begun.elapsed() * READING_TIMES).clamp(time, time * READING_TIMES)
+        });
+        // No rows at all would pass.
+        let rows = table.get(skip..).filter(|rows| !rows.is_empty());
+        let rows =
+            rows.ok_or_else(|| TaskError::Sent(format!("the table has no rows after the first {skip}")))?;
+        let rows = &rows[..rows.len().min(count.unwrap_or(usize::MAX))];
+        let (mut response, mut done) = (Response::new(&self.outputs, request.filter), 0);
         for chunk in rows.chunks(self.inputs.chunk_rows) {
             let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk, turn))?;
             turn.finish(|| response.append(chunk, &outputs))?;
+            done += chunk.len();
+            if until.is_some_and(|until| until <= Instant::now()) {
+                break;
+            }
         }
         let bytes = bytes_tensor([&response.finish()[..]]).map_err(RunError::from)?;
         let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
-        Ok(vec![tensor.map_err(RunError::from)?])
+        let mut outputs = vec![tensor.map_err(RunError::from)?];
+        if done < rows.len() {
+            let progress = Parameter::Text(format!("{done}/{}", rows.len()));
+            outputs.push(report_tensor(chunks::PROGRESS, &progress).map_err(RunError::from)?);
+        }
+        Ok(outputs)
     }
 
     fn read(&self, request: &TableRequest) -> Result<Vec<Row>, String> {

@@ -1,10 +1,12 @@
 //! The task around a scripted session. Signatures and outputs are those of the converters' real exports.
 
-use std::{cell::Cell, path::Path, sync::Arc};
+use std::{cell::Cell, path::Path, sync::Arc, time::Duration};
 
 use lineside_node_repository::{Signature, scan::ScannedModel, settings::Folder};
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
-use lineside_wire::{Datatype, Fault, FaultCode, Tensor, TensorSpec, bytes_elements, bytes_tensor};
+use lineside_wire::{
+    Datatype, Fault, FaultCode, Parameter, Tensor, TensorSpec, bytes_elements, bytes_tensor, chunks,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -14,7 +16,8 @@ use crate::{
     kind::{Handler as _, TaskKind as _},
     numbers::floats,
     origins::Origins,
-    table::{Inputs, Outputs, ScoreFilter, Table, TableHandler, TableRequest},
+    report::split_report,
+    table::{Inputs, Outputs, Part, ScoreFilter, Table, TableHandler, TableRequest},
 };
 
 /// A model of two columns. `predict` gives the label and the numbers of a row.
@@ -104,7 +107,12 @@ impl Model {
 fn request(table: &str) -> TableRequest {
     let bytes = bytes_tensor([table.as_bytes()]).unwrap();
     let document = Tensor::new("document", Datatype::Bytes, vec![1], bytes.into()).unwrap();
-    TableRequest { document, content_type: String::new(), filter: ScoreFilter::default() }
+    TableRequest {
+        document,
+        content_type: String::new(),
+        filter: ScoreFilter::default(),
+        part: Part::default(),
+    }
 }
 
 #[track_caller]
@@ -116,6 +124,27 @@ fn assert_begins(error: &Value, expected: &str) {
 fn a_classifier_gives_its_classes_and_probabilities() {
     let row = json!({"label": "7", "index": 1, "score": 0.75, "scores": {"7": 0.75, "2": 0.25}});
     assert_eq!(forest().predict("", "0.75,0"), json!({"rows": [row]}));
+}
+
+#[test]
+fn a_gateway_gets_the_rows_of_its_chunk_and_learns_how_many_are_left() {
+    let mut model = regressor(|row| (0, vec![row[0]]));
+    let handler = model.load("").unwrap();
+    let table = (0..2500).map(|row| format!("{row}.5,0")).collect::<Vec<_>>().join("\n");
+    let mut run = |part: Part| {
+        let request = TableRequest { part, ..request(&table) };
+        let outputs = handler.run(&request, &mut TaskContext::new(&mut model, &|| Ok(()))).ok()?;
+        let (outputs, mut parameters) = split_report(&outputs);
+        let json: Value = serde_json::from_slice(bytes_elements(&outputs[0].bytes, 1).unwrap()[0]).unwrap();
+        let rows = json["rows"].as_array().unwrap();
+        Some((rows.len(), rows[0]["value"].as_f64().unwrap(), parameters.remove(chunks::PROGRESS)))
+    };
+    let within = |time| Part { time: Some(time), ..Part::default() };
+    assert_eq!(run(within(Duration::ZERO)), Some((1024, 0.5, Some(Parameter::Text("1024/2500".to_owned())))));
+    assert_eq!(run(within(Duration::from_secs(3600))), Some((2500, 0.5, None)));
+    assert_eq!(run(Part { skip: 1024, rows: Some(1024), time: None }), Some((1024, 1024.5, None)));
+    assert_eq!(run(Part { skip: 2048, rows: Some(1024), time: None }), Some((452, 2048.5, None)));
+    assert_eq!(run(Part { skip: 2500, ..Part::default() }), None);
 }
 
 #[test]
