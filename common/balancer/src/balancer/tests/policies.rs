@@ -74,6 +74,19 @@ fn one_after_the_other_by_what_each_can_do_and_is_to_do() {
 }
 
 #[test]
+fn half_the_weight_gives_the_shares_that_the_manual_states() {
+    let nodes = || [able("press", 2, 1_000), Candidate { weight: 50, ..able("weld", 2, 1_000) }];
+    let one_by_one =
+        |policy| Fixture::by(policy, nodes()).send(30).iter().filter(|name| *name == "weld").count();
+    assert_eq!(one_by_one(Policy::LeastLoad), 0);
+    assert_eq!(one_by_one(Policy::RoundRobin), 15);
+    assert!(one_by_one(Policy::WeightedRoundRobin).abs_diff(10) <= 1);
+
+    let at_once = Fixture::by(Policy::LeastLoad, nodes()).spread(30);
+    assert!(at_once["weld"].abs_diff(10) <= 1, "{at_once:?}");
+}
+
+#[test]
 fn who_says_that_it_can_do_everything_draws_no_more_than_the_largest_node_there_can_be() {
     for policy in [Policy::LeastLoad, Policy::WeightedRoundRobin, Policy::PowerOfTwo, Policy::Rendezvous] {
         let honest = Candidate { weight: 1_000, ..able("weld", 256, 1_000) };
