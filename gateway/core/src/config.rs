@@ -163,6 +163,9 @@ pub struct GatewayConfig {
     /// request that does not fit is told to come again; where it is the answer that does not, the model has run, and the
     /// refusal says so.
     pub bodies_bytes_max: usize,
+    /// How long a request goes on while its chunks finish, if its client names no timeout: as long as OpenAI's clients
+    /// wait. Where the settings name `deadline` or a shorter `deadline_max`, it is that.
+    pub chunked_deadline: Duration,
     /// How long a new connection may stay silent.
     pub first_byte_max: Duration,
     /// How long the head of a request may take, from its first byte.
@@ -225,6 +228,7 @@ impl Default for GatewayConfig {
             slow_start: Duration::from_secs(10),
             routing: RoutingConfig::default(),
             bodies_bytes_max: 1 << 30,
+            chunked_deadline: Duration::from_secs(600),
             first_byte_max: Duration::from_secs(10),
             head_max: Duration::from_secs(10),
             body_idle_max: Duration::from_secs(10),

@@ -42,6 +42,31 @@ pub const fn status(code: FaultCode) -> StatusCode {
 /// Most versions that a message lists.
 const VERSIONS_TOLD_MAX: usize = 16;
 
+/// What changes the timeout of a client's request, for [`name_timeout`].
+pub const REQUEST_TIMEOUT: &str =
+    "the header X-Request-Timeout-Ms (up to gateway.deadline_max), or else gateway.deadline";
+
+/// What decides whether a node takes a call. Nodes do not say which of them it was.
+const NODE_CAPACITY: &str = "; how many requests a node takes is set by node.sessions and node.queue_max, by [queue] \
+    or [generate] in model.toml, and by their timeout (X-Request-Timeout-Ms, gateway.deadline)";
+
+/// Adds to the message of a timeout what changes it. Other faults stay as they are.
+#[cold]
+pub fn name_timeout(fault: &mut Fault, setting: &str) {
+    let is_timeout = matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning);
+    // An upstream's own timeout is named already.
+    if is_timeout && !fault.message.contains("its `timeout`") {
+        fault.message = format!("{}; the timeout is set by {setting}", fault.message);
+    }
+}
+
+/// The fault of a request whose timeout ended before a model ran.
+pub fn timed_out(text: &str) -> Fault {
+    let mut fault = Fault::new(FaultCode::DeadlineExceeded, text);
+    name_timeout(&mut fault, REQUEST_TIMEOUT);
+    fault
+}
+
 /// The fault of a failed call, in the words that this gateway's clients expect. `models` are those of the cluster.
 pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelInfo]>) -> Fault {
     if let CallError::UnknownVersion { model, version } = error {
@@ -53,6 +78,9 @@ pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelI
             models().iter().find(|known| known.name == *model).and_then(|known| known.reason.as_ref())
     {
         fault.message = format!("{}: {why}", fault.message);
+    }
+    if matches!(error, CallError::AllBusy { .. }) {
+        fault.message.push_str(NODE_CAPACITY);
     }
     if fault.code == FaultCode::ModelNotFound && !fault.message.starts_with(UNKNOWN_MODEL) {
         fault.message = format!("{UNKNOWN_MODEL}: {}", fault.message);

@@ -34,9 +34,10 @@ use crate::{
         capacity::Permit,
         limit::{Allowances, Cost, RateLimited},
     },
+    chunks::{LargeRequest, is_large},
     cluster::deadline::shorter,
     dispatch::{InferenceError, Inferred, infer_on_cluster, note_timeouts},
-    errors::shown_name,
+    errors::{REQUEST_TIMEOUT, name_timeout, shown_name},
     gateway::{Gateway, shared::Shared},
     request_context::RequestState,
     routing::escalation::Escalation,
@@ -99,6 +100,17 @@ impl Envelope {
             escalation: None,
             part: None,
             is_station: false,
+        }
+    }
+
+    /// What changes the request's timeout, for a message.
+    const fn timeout_setting(&self) -> &'static str {
+        if self.is_station {
+            "`deadline` of the station"
+        } else if self.job_timeout.is_some() {
+            "jobs.run_max"
+        } else {
+            REQUEST_TIMEOUT
         }
     }
 
@@ -220,7 +232,27 @@ impl<'a> Inference<'a> {
             context.priority = priority;
         }
         context.session = session.or(context.session);
-        InferCall { params, payload, deadline: self.envelope.deadline(self.shared(), timeout), context }
+        let deadline = self.envelope.deadline(self.shared(), timeout);
+        if timeout.is_some() {
+            self.envelope.timeout = timeout;
+        }
+        InferCall { params, payload, deadline, context }
+    }
+
+    /// Returns the timeouts of a call that may run in chunks. One that somebody has set limits the whole.
+    fn large_request(&self, call: &InferCall) -> LargeRequest {
+        let Envelope { arrived, timeout, job_timeout, stream_deadline, .. } = self.envelope;
+        let config = self.shared().config();
+        let is_named = timeout.is_some() || job_timeout.is_some() || stream_deadline.is_some();
+        let latest = if is_named { call.deadline } else { arrived + config.chunked_deadline };
+        LargeRequest::new(call.deadline, config.deadline, latest, job_timeout.is_some())
+    }
+
+    async fn call_large(&self, call: &InferCall, begun: Instant) -> Result<Inferred, InferenceError> {
+        let (dispatcher, large) = (&self.gateway.dispatcher, self.large_request(call));
+        let outcome = large.infer(dispatcher, call, None).await;
+        note_timeouts(dispatcher, &call.params.model, begun, outcome.as_ref().err());
+        outcome
     }
 
     /// Calls the cluster and the model's route, and counts and reports the outcome. The caller holds a permit.
@@ -231,6 +263,7 @@ impl<'a> Inference<'a> {
         let _pending = shared.metrics.pending(&call.params.model);
         let route = shared.routing.route(call.params.model.as_str());
         let mut outcome = match (&route, &self.envelope.escalation) {
+            (None, None) if is_large(call) => Box::pin(self.call_large(call, begun)).await,
             (None, None) => {
                 let outcome = infer_on_cluster(&self.gateway.dispatcher, call).await;
                 note_timeouts(&self.gateway.dispatcher, &call.params.model, begun, outcome.as_ref().err());
@@ -243,11 +276,14 @@ impl<'a> Inference<'a> {
             }
         };
         let model = &call.params.model;
-        match &outcome {
+        match &mut outcome {
             Ok(Inferred { reply, .. }) => {
                 shared.metrics.inferred(Some(model), Outcome::Answered(&reply.report, begun.elapsed()));
             }
-            Err(error) => error.count(shared, model, route.is_some()),
+            Err(error) => {
+                name_timeout(&mut error.fault, self.envelope.timeout_setting());
+                error.count(shared, model, route.is_some());
+            }
         }
         // An escalation's job asks about a part that has been reported.
         if observed::may_predict(&call.params) && self.envelope.escalation.is_none() {

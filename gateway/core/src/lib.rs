@@ -20,6 +20,7 @@
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
 pub mod admission;
+mod chunks;
 pub mod cluster;
 pub mod config;
 pub mod dispatch;

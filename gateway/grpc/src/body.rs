@@ -185,7 +185,9 @@ impl<B> WatchedBody<B> {
         let text = if until == quiet_until {
             format!("the request stalled for {pause:?}")
         } else {
-            "the request timed out before it was fully received".to_owned()
+            "the request timed out before it was fully received; the timeout is set by grpc-timeout, or else \
+             gateway.deadline"
+                .to_owned()
         };
         Err(Fault::new(FaultCode::DeadlineExceeded, text))
     }

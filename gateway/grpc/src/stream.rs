@@ -244,7 +244,9 @@ impl Driver {
                     ));
                 }
                 Event::Late => {
-                    return Err(refused(FaultCode::DeadlineExceededRunning, "the stream timed out"));
+                    let text =
+                        "the stream timed out; the timeout is set by grpc-timeout or X-Request-Timeout-Ms";
+                    return Err(refused(FaultCode::DeadlineExceededRunning, text));
                 }
                 Event::Leave => {
                     self.close(refused(

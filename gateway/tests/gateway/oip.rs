@@ -240,7 +240,10 @@ async fn a_failed_call_becomes_the_status_that_its_client_should_act_on() {
     assert_eq!(lost.header("x-lineside-node"), Some(WELD.to_string().as_str()));
     assert_eq!((lost.header("x-lineside-attempts"), lost.header("retry-after")), (Some("3"), None));
 
-    assert_eq!(ask("late").await.json()["code"], "DEADLINE_EXCEEDED");
+    let late = ask("late").await;
+    assert_eq!(late.json()["code"], "DEADLINE_EXCEEDED");
+    assert!(["X-Request-Timeout-Ms", "gateway.deadline"].iter().all(|name| late.error(504).contains(*name)));
+    assert!(ask("busy").await.error(503).contains("node.queue_max"));
     assert!(ask("loading").await.error(503).contains("it is being loaded"));
     let refused = ask("add").await;
     assert!(refused.error(400).contains("add takes the inputs a and b"));

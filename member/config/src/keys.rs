@@ -237,7 +237,8 @@ directory. Flag: `--models`."
     "Maximum queued requests. Further ones are rejected as busy and go to another node. A longer queue
 adds latency and holds more tensors in memory."
     node.weight: "a whole number from 1 to 1000", if |weight| weight.get() <= 1_000;
-    "Share of the work in percent, relative to the node's speed."
+    "Scales the capacity that gateways assume for this node, in percent. For its effect on the node's
+share of requests, see docs/operations/load-balancing.md#weights."
     node.adaptive: "true or false";
     "Adapt the queue length to measured waiting times. See docs/operations/overload.md#node-queues."
     node.onnxruntime: "the path of an ONNX Runtime library, or \"auto\"";
@@ -332,9 +333,10 @@ and 1 for `lineside up`. Flag: `--shards`."
     gateway.body_bytes_max: "a size from 1KiB to 1GiB, for example \"64MiB\"" as InBytes, if |bytes| BODY_BYTES.contains(bytes);
     "Largest request body. All bodies together use at most 1 GiB."
     gateway.deadline: live "a duration from 1ms to 1h, for example \"10s\"", if |time| DEADLINES.contains(time);
-    "Default request timeout, including queueing and failover. Keep it above the slowest model's p99."
+    "Default request timeout, including queueing and failover. Keep it above the slowest model's p99.
+If set, it also limits a request that runs in chunks. See docs/operations/large-requests.md."
     gateway.deadline_max: live "a duration from 1ms to 1h, for example \"60s\"", if |time| DEADLINES.contains(time);
-    "Longest timeout that a client can request."
+    "Longest timeout that a client can request. If set, it also limits a request that runs in chunks."
     gateway.in_flight_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
     "Concurrent requests. Further ones get 503."
     gateway.connections_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);

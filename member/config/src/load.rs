@@ -338,6 +338,7 @@ impl Loading {
         self.check_models();
         self.check_heartbeat();
         self.check_deadlines();
+        self.limit_chunks();
         self.check_ejection();
         self.check_tls();
         self.check_ports();
@@ -387,6 +388,16 @@ impl Loading {
                 format!("{deadline:?} is more than gateway.deadline_max, {deadline_max:?}"),
                 "raise gateway.deadline_max or lower gateway.deadline",
             );
+        }
+    }
+
+    /// A timeout that the settings name limits a request in chunks as a whole, also if it is the default's value.
+    fn limit_chunks(&mut self) {
+        let gateway = &mut self.config.gateway;
+        if self.origins.contains_key("gateway.deadline") {
+            gateway.chunked_deadline = gateway.deadline;
+        } else if self.origins.contains_key("gateway.deadline_max") {
+            gateway.chunked_deadline = gateway.chunked_deadline.min(gateway.deadline_max);
         }
     }
 

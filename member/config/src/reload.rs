@@ -104,6 +104,7 @@ impl Config {
     /// Takes over those settings of another configuration that can be put in force while a member runs.
     pub fn take_live(&mut self, new: &Self) {
         KEYS.iter().filter_map(|key| key.take).for_each(|take| take(self, new));
+        self.gateway.chunked_deadline = new.gateway.chunked_deadline;
         self.gateway.routing.clone_from(&new.gateway.routing);
         self.stations.clone_from(&new.stations);
     }

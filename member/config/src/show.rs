@@ -22,6 +22,9 @@ const HEAD: &str = "\
 # `lineside config check FILE` finds errors; `lineside config show --origin` shows where each value comes from.
 ";
 
+/// Keys that mean more if they are set, even to their default. They are written as comments unless they are.
+const SIGNIFICANT_IF_SET: [&str; 2] = ["gateway.deadline", "gateway.deadline_max"];
+
 /// How settings are written for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
@@ -48,11 +51,14 @@ pub fn show_text(loaded: &LoadedConfig, style: Style) -> String {
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{gap}[{section}]");
         }
-        let line = format!("{} = {}", key.name, key.shown(&loaded.config));
+        let path = key.path();
+        let is_unset = SIGNIFICANT_IF_SET.contains(&path.as_str()) && !loaded.origins.contains_key(&path);
+        let line =
+            format!("{}{} = {}", if is_unset { "# " } else { "" }, key.name, key.shown(&loaded.config));
         match style {
             Style::Plain => text.push_str(&line),
             Style::Origins => {
-                let _ = write!(text, "{line:40} # {}", loaded.origin(&key.path()));
+                let _ = write!(text, "{line:40} # {}", loaded.origin(&path));
             }
             Style::Comments => {
                 for about in key.about.lines() {

@@ -268,6 +268,20 @@ fn every_other_sample_loads() {
 }
 
 #[test]
+fn a_timeout_that_is_set_limits_requests_in_chunks_and_the_sample_sets_none() {
+    let seconds = |text: &str| from_text(text).unwrap().config.gateway.chunked_deadline.as_secs();
+    assert_eq!(seconds(""), 600);
+    assert_eq!(seconds(&crate::sample()), 600);
+    assert_eq!(seconds("[gateway]\ndeadline = '10s'"), 10);
+    assert_eq!(seconds("[gateway]\ndeadline_max = '1m'"), 60);
+    assert_eq!(seconds("[gateway]\ndeadline_max = '1h'"), 600);
+
+    let mut running = from_text("").unwrap().config;
+    running.take_live(&from_text("[gateway]\ndeadline = '10s'").unwrap().config);
+    assert_eq!(running.gateway.chunked_deadline.as_secs(), 10);
+}
+
+#[test]
 fn what_is_shown_can_be_loaded_again() {
     let loaded =
         from_text("[gateway]\nburst = 9\n[member]\nseeds = [\"10.0.0.1:7443\"]\nname = \"press\"").unwrap();

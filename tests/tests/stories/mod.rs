@@ -16,6 +16,7 @@ mod health;
 mod holidays;
 mod isolation;
 mod jobs;
+mod large_requests;
 mod leaving;
 mod malformed;
 mod network;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
+use crate::errors::{REQUEST_TIMEOUT, name_timeout};
+
 /// Time beyond a call's deadline in which the pool's own response, which knows more, may still come.
 pub(crate) const GRACE: Duration = Duration::from_millis(250);
 
@@ -19,7 +21,9 @@ pub async fn in_time<T>(
     // The cluster keeps the deadline; this only makes sure that no defect there can hold a caller for ever.
     tokio::time::timeout_at(deadline + GRACE, asked).await.unwrap_or_else(|_| {
         let text = "the call timed out before every node had responded; the nodes that received it continue";
-        Err(Fault::new(FaultCode::DeadlineExceededRunning, text))
+        let mut fault = Fault::new(FaultCode::DeadlineExceededRunning, text);
+        name_timeout(&mut fault, REQUEST_TIMEOUT);
+        Err(fault)
     })
 }
 

@@ -29,6 +29,7 @@ use crate::{
     admission::{auth::Caller, capacity::Permit, egress::Egress},
     cluster::{deadline::shorter, models},
     dispatch::{InferenceError, conversation::Conversation, document::Document, start_on_cluster},
+    errors::{REQUEST_TIMEOUT, name_timeout},
     flight::{Flight, source::Source},
     gateway::{Gateway, shared::Shared},
     routing::{EdgeCall, TokenStream},
@@ -303,8 +304,11 @@ impl Generations {
                     started.await.map(|(stream, source, edge)| (stream, Some(source), edge))
                 }
             };
-            let (mut stream, source, edge) =
-                started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
+            let (mut stream, source, edge) = started.map_err(|mut error| {
+                name_timeout(&mut error.fault, REQUEST_TIMEOUT);
+                error.count(shared, &model, route.is_some());
+                error
+            })?;
             // Only the model's own nodes keep its KV cache.
             let conversation =
                 conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
@@ -363,7 +367,8 @@ impl Generation {
                 Ok(self.filter.pop())
             }
             Ok(None) => Ok(None),
-            Err(fault) => {
+            Err(mut fault) => {
+                name_timeout(&mut fault, REQUEST_TIMEOUT);
                 let outcome = Outcome::Failed(fault.code, self.stream.worker().1);
                 self.shared.metrics.inferred(Some(&self.model), outcome);
                 Err(fault)

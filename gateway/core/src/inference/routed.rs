@@ -10,6 +10,7 @@ use std::{
     task::Poll,
 };
 
+use futures_util::future::Either;
 use lineside_balancer::{InferCall, InferReply};
 use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check::ImageLimits};
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     admission::egress::Egress,
+    chunks::is_large,
     dispatch::{InferenceError, Inferred, infer_on_cluster, infer_watched, note_timeouts},
     flight::{Flight, source::Source},
     gateway::Gateway,
@@ -79,13 +81,17 @@ impl Inference<'_> {
             Box::new(InferCall { params, ..call.clone() })
         });
         let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
+        let large = is_large(call).then(|| Box::new(self.large_request(call)));
         let ending = {
             let edge_call = prepared.as_deref().unwrap_or(call);
             // Nearly every call ends within half of its time, and never pays for the guard.
             let is_slow = AtomicBool::new(false);
             let slow =
                 is_guarded.then(|| (begun + call.deadline.saturating_duration_since(begun) / 2, &is_slow));
-            let mut edge = pin!(infer_watched(&gateway.dispatcher, edge_call, slow));
+            let mut edge = pin!(match &large {
+                None => Either::Left(infer_watched(&gateway.dispatcher, edge_call, slow)),
+                Some(large) => Either::Right(Box::pin(large.infer(&gateway.dispatcher, edge_call, slow))),
+            });
             let is_suspect = is_guarded && gateway.shared.timeouts.of(&route.model).is_some();
             let early = poll_fn(|cx| match (!is_suspect).then(|| edge.as_mut().poll(cx)) {
                 Some(Poll::Ready(outcome)) => Poll::Ready(Some(outcome)),
@@ -98,6 +104,9 @@ impl Inference<'_> {
             }
         };
         drop(place);
+        if let Some(large) = large {
+            call.deadline = large.deadline();
+        }
         note_ending(gateway, route, call, begun, &ending);
         // A later target could pass what the first one has failed, with its crops unchecked.
         escalates &=

@@ -59,7 +59,10 @@ impl RoutedText<'_> {
         let mut may_have_run = None;
         if overflows {
             drop(place);
-            let busy = Fault::new(FaultCode::Busy, "the model is at its limit of concurrent generations");
+            let busy = Fault::new(
+                FaultCode::Busy,
+                "the model is at its limit of concurrent generations (generate.texts_max in model.toml)",
+            );
             match self.fall_back(&call, deadline, busy).await {
                 Ok(started) => return Ok(started),
                 Err(fault) if deadline <= Instant::now() => return Err(fault.into()),

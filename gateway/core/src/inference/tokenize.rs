@@ -4,7 +4,11 @@ use bytes::Bytes;
 use lineside_wire::ModelParams;
 
 use super::{Inference, LanguageModel};
-use crate::{dispatch::InferenceError, transport::body::Reservation};
+use crate::{
+    dispatch::InferenceError,
+    errors::{REQUEST_TIMEOUT, name_timeout},
+    transport::body::Reservation,
+};
 
 impl Inference<'_> {
     /// Returns the JSON response to the `request` of `/tokenize` or `/detokenize`, and the memory that covers it. No route
@@ -21,7 +25,11 @@ impl Inference<'_> {
         let _permit = self.permit()?;
         let deadline = self.envelope.deadline(self.shared(), None);
         let model = ModelParams { model: model.name.clone(), version: Some(model.version) };
-        let response = self.gateway.cluster.tokenize(model, request, deadline).await?;
+        let response =
+            self.gateway.cluster.tokenize(model, request, deadline).await.map_err(|mut fault| {
+                name_timeout(&mut fault, REQUEST_TIMEOUT);
+                fault
+            })?;
         let room = self.shared().bodies.reserve(response.len())?;
         Ok((response, room))
     }

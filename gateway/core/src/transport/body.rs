@@ -19,7 +19,7 @@ use lineside_wire::{Fault, FaultCode, TENSOR_ALIGN};
 use tokio::time::Instant;
 
 use super::self_wake;
-use crate::errors::Rejection;
+use crate::errors::{REQUEST_TIMEOUT, Rejection, timed_out};
 
 /// The body of a request.
 pub enum InBody {
@@ -125,7 +125,8 @@ impl Reservation {
     /// There is not that much; it keeps what it has.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
         if !self.room.take(bytes) {
-            let text = "the gateway's memory budget for requests and responses is used up; try again shortly";
+            let text = "the gateway's memory budget for requests and responses is used up; try again shortly. It is \
+                        fixed, and lasts longer with a lower gateway.in_flight_max or gateway.body_bytes_max";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000));
         }
         self.bytes += bytes;
@@ -307,11 +308,11 @@ pub async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>
 fn too_slow(limits: BodyLimits, idle: Instant) -> Rejection {
     if limits.is_named && limits.deadline <= idle {
         let text = "the request timed out before its body was complete";
-        return Fault::new(FaultCode::DeadlineExceeded, text).into();
+        return timed_out(text).into();
     }
     // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are equal.
     let text = if limits.deadline <= idle {
-        "the request body was not received in time".to_owned()
+        format!("the request body was not received in time; the timeout is set by {REQUEST_TIMEOUT}")
     } else {
         format!("the request body stalled for {:?}", limits.idle_max)
     };

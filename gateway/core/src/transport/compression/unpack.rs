@@ -4,12 +4,11 @@ use std::{io::Write, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use flate2::{Decompress, FlushDecompress, Status, write::GzDecoder};
-use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::Encoding;
 use crate::{
-    errors::Rejection,
+    errors::{Rejection, timed_out},
     transport::body::{BodyLimits, InBody, MemoryBudget, Reservation, next, too_long},
 };
 
@@ -61,7 +60,7 @@ pub(crate) async fn collect(
                 tokio::task::yield_now().await;
                 if limits.deadline <= Instant::now() {
                     let text = "the request timed out while its body was decompressed";
-                    return Err(Fault::new(FaultCode::DeadlineExceeded, text).into());
+                    return Err(timed_out(text).into());
                 }
             }
         }

@@ -1,0 +1,313 @@
+//! Runs a request with many texts, documents or rows in chunks, on all nodes that have its model.
+//!
+//! ```text
+//! request ─► split ─► first chunk ─► further chunks, one for each session ─► join ─► reply
+//!                     fixes the version, and shows how fast the model is
+//! ```
+//!
+//! Each chunk is a call of its own, with the balancer's choice of a node and its failover. None waits in a queue for
+//! another chunk of its request, so a small request gets the next session that is free. All that counts requests, such
+//! as rate limits, metrics, records and routes, sees only the whole one.
+
+mod join;
+mod split;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ops::RangeInclusive,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use lineside_balancer::InferCall;
+use lineside_wire::{
+    EngineInfo, Executed, Fault, FaultCode, Limits, ModelInfo, ModelState, ModelVersion, RolloutState,
+    Standing, Task, TaskInfo,
+};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::{
+    dispatch::{Dispatcher, InferenceError, Inferred, infer_on_cluster, infer_watched},
+    errors::has_run,
+    flight::Flight,
+    transport::body::Reservation,
+    worker_pool,
+};
+use join::{join, renumbered};
+use split::{Chunk, Kind, Splitter};
+
+/// Requests of up to this many bytes are not looked at.
+const SMALL_BYTES_MAX: usize = 2 << 10;
+
+/// Most chunks of one request in flight.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// How often a request starts in chunks: once more if its version is replaced or rolled back meanwhile.
+const STARTS_MAX: usize = 2;
+
+/// Pauses before a rejected chunk is sent again. A longer one would leave a node idle that has room again.
+const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
+
+/// A node's limit on the response to a table.
+const TABLE_BYTES_MAX: usize = 32 << 20;
+
+/// Whether a call may be worth splitting. It is all that other calls pay.
+#[inline]
+pub(crate) fn is_large(call: &InferCall) -> bool {
+    call.payload.length() > SMALL_BYTES_MAX
+        && call.params.inputs.first().is_some_and(|input| match call.params.task {
+            Some(Task::Predict) => input.name == Task::DOCUMENT,
+            Some(Task::Embed) | None => input.shape.first().is_some_and(|rows| *rows > 1),
+        })
+}
+
+/// The timeouts of one large request, and whether it has made progress.
+pub(crate) struct LargeRequest {
+    /// Until a chunk has finished, so that a stuck model fails as early as for any request.
+    deadline: Instant,
+    /// Of each later chunk.
+    timeout: Duration,
+    /// The limit on the whole. It is `deadline` where somebody has set a timeout.
+    latest: Instant,
+    is_job: bool,
+    has_progress: AtomicBool,
+}
+
+impl LargeRequest {
+    pub(crate) const fn new(deadline: Instant, timeout: Duration, latest: Instant, is_job: bool) -> Self {
+        Self { deadline, timeout, latest, is_job, has_progress: AtomicBool::new(false) }
+    }
+
+    /// Returns the deadline of a chunk, or of a route's target, that is called now.
+    pub(crate) fn deadline(&self) -> Instant {
+        if self.is_extended() { (Instant::now() + self.timeout).min(self.latest) } else { self.deadline }
+    }
+
+    fn is_extended(&self) -> bool {
+        self.deadline < self.latest && self.has_progress.load(Relaxed)
+    }
+
+    /// As [`infer_watched`], in chunks where the call and its model allow that.
+    pub(crate) async fn infer(
+        &self,
+        dispatcher: &Dispatcher,
+        call: &InferCall,
+        slow: Option<(Instant, &AtomicBool)>,
+    ) -> Result<Inferred, InferenceError> {
+        let Some((splitter, _room)) = plan(dispatcher, call).await? else {
+            return infer_watched(dispatcher, call, slow).await;
+        };
+        let mut running = pin!(self.run_on_one_version(dispatcher, call, splitter));
+        if let Some((at, is_slow)) = slow {
+            if let Ok(outcome) = timeout_at(at, running.as_mut()).await {
+                return outcome;
+            }
+            // A request whose deadline moves is in no hurry, so its data need not leave the cluster.
+            is_slow.store(!self.is_extended(), Relaxed);
+        }
+        running.await
+    }
+
+    async fn run_on_one_version(
+        &self,
+        dispatcher: &Dispatcher,
+        call: &InferCall,
+        mut splitter: Splitter,
+    ) -> Result<Inferred, InferenceError> {
+        for _ in 0..STARTS_MAX {
+            let mut version = None;
+            let error = match self.run(dispatcher, call, splitter.clone(), &mut version).await {
+                Ok(Some(inferred)) => return Ok(inferred),
+                Ok(None) => break,
+                Err(error) => error,
+            };
+            let Some(version) = version.filter(|_| call.params.version.is_none()) else {
+                return Err(self.explained(error));
+            };
+            match (error.fault.code, stable_version(dispatcher, call, version)) {
+                // The version is gone, and the nodes choose another.
+                (FaultCode::ModelNotFound | FaultCode::ModelUnavailable, _) => {}
+                // A node does the same with a whole request that fails on a canary.
+                (
+                    FaultCode::InferenceFailed | FaultCode::Internal | FaultCode::InvalidParams,
+                    Some(stable),
+                ) => {
+                    splitter.pin(stable);
+                }
+                _ => return Err(self.explained(error)),
+            }
+        }
+        tracing::debug!(model = %call.params.model, "the chunks of a request do not fit together: it runs whole");
+        let whole = InferCall { deadline: self.deadline(), ..call.clone() };
+        infer_on_cluster(dispatcher, &whole).await.map_err(|error| self.explained(error))
+    }
+
+    /// Runs all chunks, and notes their version. `None` if their replies cannot be joined.
+    async fn run(
+        &self,
+        dispatcher: &Dispatcher,
+        call: &InferCall,
+        mut splitter: Splitter,
+        version: &mut Option<ModelVersion>,
+    ) -> Result<Option<Inferred>, InferenceError> {
+        let (begun, kind, ranking) = (Instant::now(), splitter.kind, splitter.ranking);
+        let bytes_max =
+            if kind == Kind::Table { TABLE_BYTES_MAX } else { Limits::default().payload_bytes_max as usize };
+        let (mut running, mut sessions) = (FuturesUnordered::new(), 1_usize);
+        let (mut parts, mut bytes, mut room) = (Vec::new(), 0_usize, dispatcher.bodies.reserve(0)?);
+        loop {
+            while running.len() < sessions
+                && let Some(chunk) = splitter.next_chunk(sessions, self.deadline())
+            {
+                running.push(self.send(dispatcher, chunk));
+            }
+            let Some(outcome) = running.next().await else { break };
+            let (chunk, mut inferred) = outcome?;
+            let Some(rows) = splitter.finished(&chunk, &mut inferred.reply) else {
+                return Ok(Some(inferred));
+            };
+            self.has_progress.store(true, Relaxed);
+            dispatcher.timeouts.responded(&call.params.model);
+            if version.is_none() {
+                *version = Some(inferred.reply.result.version);
+                splitter.pin(inferred.reply.result.version);
+                let known = dispatcher.cluster.sessions(call.params.model.as_str());
+                // A job leaves a session to live requests.
+                let usable = if self.is_job { known.spare() } else { known.all };
+                sessions = usable.clamp(1, IN_FLIGHT_MAX);
+            }
+            bytes += inferred.reply.payload.len();
+            if bytes > bytes_max {
+                let text = format!("the response would exceed {bytes_max} bytes: send fewer rows at a time");
+                return Err(after_run(Fault::new(FaultCode::LimitExceeded, text)));
+            }
+            room.join(inferred.room);
+            parts.push((rows, inferred.reply));
+        }
+        // The joined outputs, and their aligned copy.
+        room.grow(2 * bytes)
+            .map_err(|fault| InferenceError { is_out_of_memory: true, ..after_run(fault) })?;
+        let fail = version.and_then(|version| fail_word(dispatcher, call, version));
+        let (joined, mut room) =
+            worker_pool::run(bytes, move || (join(kind, ranking, fail.as_deref(), parts), room)).await;
+        room.shrink(2 * bytes);
+        let Some(mut reply) = joined else { return Ok(None) };
+        let elapsed_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+        reply.report.run_us = elapsed_us.saturating_sub(reply.report.queue_us);
+        Ok(Some(Inferred { flight: Flight::from(&reply.report), reply, room, summary: None }))
+    }
+
+    /// Runs one chunk. All but the first are repeated where that saves the work of the others.
+    async fn send(&self, dispatcher: &Dispatcher, chunk: Chunk) -> Result<(Chunk, Inferred), InferenceError> {
+        let now = Instant::now();
+        // Half of the time is left for the run, or for a route's target.
+        let until = now + chunk.call.deadline.saturating_duration_since(now).min(self.timeout) / 2;
+        let mut was_lost = false;
+        loop {
+            let outcome = infer_on_cluster(dispatcher, &chunk.call).await;
+            let mut error = match outcome {
+                Ok(inferred) => return Ok((chunk, inferred)),
+                Err(error) => error,
+            };
+            let may_repeat = match error.fault.code {
+                FaultCode::Busy | FaultCode::Draining | FaultCode::Unreachable => !error.is_out_of_memory,
+                // A node that dies with many chunks uses up the pool's retry budget. A chunk that was lost twice may be
+                // what kills them.
+                FaultCode::Lost => {
+                    !std::mem::replace(&mut was_lost, true) && matches!(error.call, Some((_, 1)))
+                }
+                _ => false,
+            };
+            let pause = Duration::from_millis(error.fault.retry_after_ms.unwrap_or(0));
+            let again = Instant::now() + pause.clamp(*RETRY_PAUSES.start(), *RETRY_PAUSES.end());
+            if chunk.rows.start > 0 && may_repeat && again < until {
+                sleep_until(again).await;
+                continue;
+            }
+            // A table's messages name rows of the whole table.
+            let params = &chunk.call.params;
+            if params.task.is_some()
+                && !params.parameters.contains_key(lineside_wire::chunks::SKIP_ROWS)
+                && let Some(message) = renumbered(&error.fault.message, chunk.rows.start)
+            {
+                error.fault.message = message;
+            }
+            return Err(error);
+        }
+    }
+
+    /// Turns the failure of a chunk into that of its request.
+    fn explained(&self, mut error: InferenceError) -> InferenceError {
+        if self.has_progress.load(Relaxed) && error.fault.executed == Executed::No {
+            error.fault.executed = Executed::Maybe;
+        }
+        if self.is_extended() && self.latest <= Instant::now() {
+            error.fault.message.push_str(
+                "; its chunks were still finishing at the limit of 10 minutes, or of gateway.deadline_max where \
+                 that is set: send fewer rows at a time, or a job (Prefer: respond-async)",
+            );
+        }
+        error
+    }
+}
+
+/// Returns the splitter for a call, and the room of its copies; `None` if the call runs whole.
+async fn plan(dispatcher: &Dispatcher, call: &InferCall) -> Result<Option<(Splitter, Reservation)>, Fault> {
+    let models = dispatcher.cluster.models();
+    let latest = models.iter().filter(|model| may_serve(model, call)).max_by_key(|model| model.version);
+    let Some((model, kind)) = latest.and_then(|model| Some((model, Kind::of(model, call.params.task)?)))
+    else {
+        return Ok(None);
+    };
+    let tensor_bytes = model.engine.as_deref().and_then(lineside_wire::chunks::tensor_bytes).unwrap_or(0);
+    let tensor_bytes = usize::try_from(tensor_bytes).unwrap_or(usize::MAX);
+    // Texts are parsed, kept for a second start, and written again. All else is sent as it came.
+    let parsed_bytes = if matches!(kind, Kind::Classify | Kind::Rerank) { call.payload.length() } else { 0 };
+    let (room, whole) = (dispatcher.bodies.reserve(3 * parsed_bytes)?, call.clone());
+    let split = move || Splitter::new(whole, kind, tensor_bytes).map(|splitter| (splitter, room));
+    let planned = worker_pool::run(parsed_bytes, split).await;
+    Ok(planned.filter(|_| replicas_agree(dispatcher, call, kind, &models)))
+}
+
+fn may_serve(model: &ModelInfo, call: &InferCall) -> bool {
+    model.name == call.params.model
+        && model.state == ModelState::Ready
+        && call.params.version.is_none_or(|version| version == model.version)
+}
+
+/// Whether each node that may get a chunk allows it, and has the same file for its version as the others.
+fn replicas_agree(dispatcher: &Dispatcher, call: &InferCall, kind: Kind, models: &[ModelInfo]) -> bool {
+    let rows = dispatcher.cluster.members().members;
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let replicas = present.filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+    replicas.filter(|replica| may_serve(replica, call)).all(|replica| {
+        let hashes = replica.engine.as_deref().zip(engine(models, call, replica.version));
+        Kind::of(replica, call.params.task) == Some(kind)
+            && hashes.is_some_and(|(own, listed)| own.sha256 == listed.sha256)
+    })
+}
+
+fn engine<'a>(models: &'a [ModelInfo], call: &InferCall, version: ModelVersion) -> Option<&'a EngineInfo> {
+    models.iter().find(|model| model.name == call.params.model && model.version == version)?.engine.as_deref()
+}
+
+/// Returns the version beside which `version` is a canary, or to which it was rolled back.
+fn stable_version(dispatcher: &Dispatcher, call: &InferCall, version: ModelVersion) -> Option<ModelVersion> {
+    let models = dispatcher.cluster.models();
+    let rollout = engine(&models, call, version)?.rollout.as_ref()?;
+    (rollout.state != RolloutState::Proved).then_some(rollout.from)
+}
+
+/// Returns the model's verdict for a table that does not pass.
+fn fail_word(dispatcher: &Dispatcher, call: &InferCall, version: ModelVersion) -> Option<String> {
+    let models = dispatcher.cluster.models();
+    let task = engine(&models, call, version)?.tasks.iter().find(|task| task.section == TaskInfo::TABLE)?;
+    task.output.as_ref()?.verdicts.get(1).cloned()
+}
+
+fn after_run(fault: Fault) -> InferenceError {
+    InferenceError { is_known: true, ..has_run(fault).into() }
+}

@@ -1,0 +1,312 @@
+//! Cuts a request into chunks, whose size follows the run times of those before. Pure.
+
+use std::{num::NonZeroUsize, ops::Range};
+
+use bytes::Bytes;
+use lineside_balancer::{InferCall, InferReply};
+use lineside_wire::{
+    ModelInfo, ModelVersion, Parameter, PayloadBuilder, Task, TaskInfo, TaskSpec, TensorHeader,
+    bytes_elements, chunks, split_pieces,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::json::bounded::{List, Named};
+
+/// Up to this many texts in up to [`WHOLE_BYTES_MAX`] run whole: a node spreads them over its own cores.
+const WHOLE_TEXTS_MAX: usize = 64;
+const WHOLE_BYTES_MAX: usize = 16 << 10;
+
+/// Raw tensors run whole up to this many chunks, since joining their outputs copies them.
+const WHOLE_CHUNKS_MAX: usize = 4;
+
+/// A node's limits on a request of texts. One beyond them is sent whole, so that the node rejects it.
+const TEXTS_MAX: usize = 2048;
+const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+
+/// The first and smallest chunk of texts, which even a slow model finishes within the default timeout.
+const FIRST_TEXTS: Size = Size { rows: 4, bytes: 4 << 10 };
+
+/// A chunk is at most this many times as large as the one that it was estimated from.
+const GROWTH_MAX: u64 = 8;
+
+/// How long a table's first chunk runs, in microseconds. It is longer than others, since each reads the whole table.
+const TABLE_TIME_US: i64 = 500_000;
+
+/// The length before an element of a BYTES tensor.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+/// What the rows of a request are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Tensors,
+    Embed,
+    Classify,
+    Rerank,
+    Table,
+}
+
+impl Kind {
+    /// `None` unless the node that describes `model` allows chunks for this task.
+    pub(super) fn of(model: &ModelInfo, task: Option<Task>) -> Option<Self> {
+        let engine = model.engine.as_deref()?;
+        let Some(task) = task else { return chunks::tensor_bytes(engine).map(|_| Self::Tensors) };
+        match TaskSpec::of(model, task).filter(|_| chunks::allows_task(engine))?.section {
+            TaskInfo::EMBED => Some(Self::Embed),
+            TaskInfo::CLASSIFY => Some(Self::Classify),
+            TaskInfo::RERANK => Some(Self::Rerank),
+            TaskInfo::TABLE => Some(Self::Table),
+            _ => None,
+        }
+    }
+}
+
+/// What a request wants of its ranking. Chunks return logits, by which a node would sort.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RankingOptions {
+    pub(super) count: Option<usize>,
+    pub(super) threshold: Option<f32>,
+    pub(super) raw_scores: bool,
+}
+
+/// Some consecutive rows of a request.
+pub(super) struct Chunk {
+    pub(super) call: InferCall,
+    pub(super) rows: Range<usize>,
+    /// The input bytes of these rows.
+    bytes: usize,
+}
+
+/// The most that a chunk holds. Both count: short texts cost by their number, and long ones by their length.
+#[derive(Clone, Copy, Debug)]
+struct Size {
+    rows: usize,
+    bytes: usize,
+}
+
+/// The rows that no chunk has yet, in the form in which they are sent.
+#[derive(Clone)]
+enum Source {
+    /// Each input, with the bytes of these rows.
+    Tensors(Vec<(TensorHeader, Bytes)>),
+    /// All texts, and the JSON object into which those of a chunk go under `key`.
+    Texts { object: Value, key: &'static str, texts: Vec<String> },
+    /// Only a node can read a table, so each chunk is the whole one with a range of rows.
+    Table,
+}
+
+/// Hands out the chunks of one request, in order.
+#[derive(Clone)]
+pub(super) struct Splitter {
+    pub(super) kind: Kind,
+    pub(super) ranking: RankingOptions,
+    /// What all chunks have in common.
+    call: InferCall,
+    source: Source,
+    rest: Range<usize>,
+    size: Size,
+    size_min: Size,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClassifyDocument {
+    texts: List<String, TEXTS_MAX>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct RerankDocument {
+    query: String,
+    #[serde(skip_serializing)]
+    documents: List<String, TEXTS_MAX>,
+    top_n: Option<NonZeroUsize>,
+    max_tokens_per_doc: Option<NonZeroUsize>,
+    raw_scores: Option<bool>,
+    truncate: Option<bool>,
+    truncation_direction: Option<String>,
+}
+
+impl Splitter {
+    /// `None` if the request is small, or invalid: a node then says what is wrong with it. `tensor_bytes` are those of
+    /// the smallest chunk of raw tensors.
+    pub(super) fn new(mut call: InferCall, kind: Kind, tensor_bytes: usize) -> Option<Self> {
+        let bytes = call.payload.length();
+        let mut ranking = RankingOptions::default();
+        let (source, rows) = match kind {
+            Kind::Tensors if bytes <= tensor_bytes.saturating_mul(WHOLE_CHUNKS_MAX) => return None,
+            Kind::Tensors | Kind::Embed => tensors(&call)?,
+            Kind::Classify | Kind::Rerank => texts(&mut call, kind, &mut ranking)?,
+            // The caller asks for a chunk itself.
+            Kind::Table if call.params.parameters.keys().any(|name| name.starts_with("chunk_")) => {
+                return None;
+            }
+            // Its first chunk tells how many rows it has.
+            Kind::Table => (Source::Table, 1),
+        };
+        let is_large = match kind {
+            Kind::Tensors => rows > 1,
+            Kind::Table => bytes > WHOLE_BYTES_MAX,
+            Kind::Embed | Kind::Classify | Kind::Rerank => {
+                (2..=TEXTS_MAX).contains(&rows) && (rows > WHOLE_TEXTS_MAX || bytes > WHOLE_BYTES_MAX)
+            }
+        };
+        let size = match kind {
+            Kind::Tensors => Size { rows: rows.saturating_mul(tensor_bytes) / bytes, bytes: tensor_bytes },
+            _ => FIRST_TEXTS,
+        };
+        is_large.then_some(Self { kind, ranking, call, source, rest: 0..rows, size, size_min: size })
+    }
+
+    /// Sends all further chunks to this version.
+    pub(super) const fn pin(&mut self, version: ModelVersion) {
+        self.call.params.version = Some(version);
+    }
+
+    /// Cuts the next chunk, small enough that each of `sessions` gets one.
+    pub(super) fn next_chunk(&mut self, sessions: usize, deadline: Instant) -> Option<Chunk> {
+        if self.rest.is_empty() {
+            return None;
+        }
+        let start = self.rest.start;
+        // A table's chunks end where a node's own runs would, which keeps its results the same.
+        let share = if self.kind == Kind::Table { usize::MAX } else { self.rest.end.div_ceil(sessions) };
+        let mut rows = self.size.rows.min(share).clamp(1, self.rest.len());
+        while rows > 1 && self.bytes(rows) > self.size.bytes {
+            rows -= rows.div_ceil(4);
+        }
+        let bytes = self.bytes(rows);
+        let mut call = InferCall { deadline, ..self.call.clone() };
+        match &mut self.source {
+            Source::Tensors(inputs) => {
+                call.payload = PayloadBuilder::new();
+                for ((whole, rest), header) in inputs.iter_mut().zip(&mut call.params.inputs) {
+                    let length = row_bytes(whole, rest, rows);
+                    (header.shape[0], header.byte_length) = (rows as u64, length as u64);
+                    call.payload.push(rest.split_to(length));
+                }
+            }
+            Source::Texts { object, key, texts } => {
+                object[*key] = Value::from(texts[start..start + rows].to_vec());
+                let document = object.to_string();
+                // A document has at most six times `DOCUMENT_BYTES_MAX`, if all of it is escaped.
+                let length = Bytes::copy_from_slice(&(document.len() as u32).to_le_bytes());
+                call.payload = PayloadBuilder::new();
+                call.payload.push_pieces([length, Bytes::from(document)]);
+                call.params.inputs[0].byte_length = call.payload.length() as u64;
+            }
+            Source::Table => {
+                let parameters = &mut call.params.parameters;
+                if start == 0 {
+                    parameters.insert(chunks::TIME_US.to_owned(), Parameter::Integer(TABLE_TIME_US));
+                } else {
+                    parameters.insert(chunks::SKIP_ROWS.to_owned(), Parameter::Unsigned(start as u64));
+                    parameters.insert(chunks::ROWS.to_owned(), Parameter::Unsigned(rows as u64));
+                }
+            }
+        }
+        self.rest.start += rows;
+        Some(Chunk { call, rows: start..start + rows, bytes })
+    }
+
+    /// Sizes further chunks by a finished one, and returns the rows of its reply. `None` if that is a whole table.
+    pub(super) fn finished(&mut self, chunk: &Chunk, reply: &mut InferReply) -> Option<Range<usize>> {
+        if self.kind == Kind::Table && chunk.rows.start == 0 {
+            // A progress that cannot be read counts as no rows, which fails the join: a part never passes as the whole.
+            self.rest = rest_of_table(&reply.result.parameters.remove(chunks::PROGRESS)?).unwrap_or(0..0);
+            self.size.rows = self.rest.start;
+            return Some(0..self.rest.start);
+        }
+        let run_us = reply.report.run_us;
+        // A response from a node's cache took no time, which says nothing about other rows.
+        if self.kind != Kind::Table && run_us > 0 {
+            let target_us = (chunks::RUN_TIME.as_micros() as u64).min(run_us.saturating_mul(GROWTH_MAX));
+            let scaled = |count: usize| (count as u64 * target_us / run_us) as usize;
+            self.size.rows = scaled(chunk.rows.len()).max(self.size_min.rows);
+            self.size.bytes = scaled(chunk.bytes).max(self.size_min.bytes);
+        }
+        Some(chunk.rows.clone())
+    }
+
+    /// The input bytes of the next `rows` rows.
+    fn bytes(&self, rows: usize) -> usize {
+        match &self.source {
+            Source::Tensors(inputs) => inputs.iter().map(|(whole, rest)| row_bytes(whole, rest, rows)).sum(),
+            Source::Texts { texts, .. } => texts[self.rest.start..][..rows].iter().map(String::len).sum(),
+            Source::Table => 0,
+        }
+    }
+}
+
+/// Returns the inputs and their rows, if all have as many.
+fn tensors(call: &InferCall) -> Option<(Source, usize)> {
+    // Top-k classes of an output with one dimension are those of all rows together.
+    if !call.params.classification.is_empty() {
+        return None;
+    }
+    let tensors = split_pieces(call.params.inputs.clone(), call.payload.clone()).ok()?;
+    let rows = *tensors.first()?.shape.dims().first()?;
+    if tensors.iter().any(|tensor| tensor.shape.dims().first() != Some(&rows)) {
+        return None;
+    }
+    let inputs = tensors.into_iter().map(|tensor| (tensor.header(), tensor.bytes)).collect();
+    Some((Source::Tensors(inputs), usize::try_from(rows).ok()?))
+}
+
+/// Reads the texts of a JSON document. For a ranking, moves what needs all scores from `call` to `ranking`.
+fn texts(call: &mut InferCall, kind: Kind, ranking: &mut RankingOptions) -> Option<(Source, usize)> {
+    let parameters = &mut call.params.parameters;
+    // Plain text is one text, whatever it looks like.
+    let is_plain = matches!(parameters.get(Task::CONTENT_TYPE),
+        Some(Parameter::Text(media)) if media.to_ascii_lowercase().contains("text/"));
+    if is_plain || call.payload.length() > DOCUMENT_BYTES_MAX {
+        return None;
+    }
+    let tensors = split_pieces(call.params.inputs.clone(), call.payload.clone()).ok()?;
+    let [tensor] = &tensors[..] else { return None };
+    let json = *bytes_elements(&tensor.bytes, 1).ok()?.first()?;
+    let (object, key, List(texts)) = if kind == Kind::Classify {
+        let Named(document) = serde_json::from_slice::<Named<ClassifyDocument>>(json).ok()?;
+        (serde_json::json!({}), "texts", document.texts)
+    } else {
+        let Named(mut document) = serde_json::from_slice::<Named<RerankDocument>>(json).ok()?;
+        let top_k = parameters.get("top_k").and_then(number).map(|count| count as usize);
+        ranking.count = document.top_n.map(NonZeroUsize::get).or(top_k);
+        ranking.raw_scores = document.raw_scores.replace(true) == Some(true);
+        if let Some(threshold) = parameters.remove("threshold") {
+            ranking.threshold = Some(number(&threshold).filter(|threshold| threshold.is_finite())?);
+        }
+        (serde_json::to_value(&document).ok()?, "documents", document.documents)
+    };
+    let rows = texts.len();
+    Some((Source::Texts { object, key, texts }, rows))
+}
+
+fn rest_of_table(progress: &Parameter) -> Option<Range<usize>> {
+    let Parameter::Text(progress) = progress else { return None };
+    let (done, all) = progress.split_once('/')?;
+    Some(done.parse::<NonZeroUsize>().ok()?.get()..all.parse::<usize>().ok()?)
+}
+
+fn number(parameter: &Parameter) -> Option<f32> {
+    match parameter {
+        Parameter::Integer(number) => Some(*number as f32),
+        Parameter::Unsigned(number) => Some(*number as f32),
+        Parameter::Number(number) => Some(*number as f32),
+        Parameter::Bool(_) | Parameter::Text(_) => None,
+    }
+}
+
+/// Returns the length of the first `rows` rows in `bytes`, the end of a tensor that was checked against `whole`.
+fn row_bytes(whole: &TensorHeader, bytes: &[u8], rows: usize) -> usize {
+    let elements = rows * whole.shape[1..].iter().product::<u64>() as usize;
+    let skip_element = |at: usize, _| {
+        let length = bytes[at..].first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
+        at + LENGTH_BYTES + length as usize
+    };
+    match whole.datatype.width() {
+        Some(width) => elements * width,
+        None => (0..elements).fold(0, skip_element),
+    }
+}
