@@ -83,8 +83,8 @@ def test_the_field_table_has_every_parameter_of_the_library(client):
 
 
 def test_a_response_has_text_usage_and_the_options_of_its_request(client):
-    response = create(client, "talk", instructions="Be brief.", metadata={"line": "4"}, temperature=0.7, store=True)
-    assert (response.output_text, response.status, response.store) == ("Bearings wear.", "completed", False)
+    response = create(client, "talk", instructions="Be brief.", metadata={"line": "4"}, temperature=0.7)
+    assert (response.output_text, response.status, response.store) == ("Bearings wear.", "completed", True)
     assert (response.instructions, response.metadata, response.temperature) == ("Be brief.", {"line": "4"}, 0.7)
     messages = [{"role": "system", "content": "Be brief."}, {"role": "user", "content": "Why?"}]
     chat = client.chat.completions.create(model="talk", messages=messages).usage
@@ -151,13 +151,63 @@ def test_what_is_dropped_is_named_in_a_header(client):
     assert (error.value.code, error.value.param) == ("context_length_exceeded", "input")
 
 
-def test_state_and_hosted_tools_are_rejected_with_the_reason(client):
-    with pytest.raises(openai.BadRequestError, match=r"previous_response_id.*not stored"):
-        client.responses.create(model="talk", input="Why?", previous_response_id="resp_1")
+def first_turn(client, stream, **request):
+    if stream:
+        return list(client.responses.create(**request, stream=True))[-1].response
+    return client.responses.create(**request)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("model", ["think", "call"])
+def test_a_stored_turn_is_the_same_prompt_as_one_that_is_sent_back(client, model, stream):
+    question = {"role": "user", "content": "How hot?"}
+    request = {"model": model, "tools": [TOOL] if model == "call" else []}
+    first = first_turn(client, stream, **request, input="How hot?", instructions="Only for this turn.")
+    last = first.output[-1]
+    more = {"type": "function_call_output", "call_id": last.call_id, "output": "61"} if model == "call" else question
+    whole = create(client, **request, input=[question, *first.output, more])
+    references = [{"type": "item_reference", "id": item.id} for item in first.output]
+    by_items = create(client, **request, input=[question, *references, more])
+    by_response = create(client, **request, input=[more], previous_response_id=first.id)
+    assert by_response.previous_response_id == first.id
+    for second in (by_items, by_response):
+        assert (second.usage.input_tokens, second.output_text) == (whole.usage.input_tokens, whole.output_text)
+    thirds = [create(client, **request, previous_response_id=second.id) for second in (whole, by_items, by_response)]
+    assert len({third.usage.input_tokens for third in thirds}) == 1 and thirds[0].usage.input_tokens > whole.usage.input_tokens
+
+
+def test_a_turn_that_is_not_stored_for_this_caller_is_an_error(client):
+    unstored = client.responses.create(model="talk", input="Why?", store=False)
+    foreign = client.with_options(api_key="another").responses.create(model="talk", input="Why?")
+    for first in (unstored, foreign):
+        with pytest.raises(openai.BadRequestError, match=f"previous_response_id.*{first.id}.*not found at this gateway"):
+            client.responses.create(model="talk", input="Why?", previous_response_id=first.id)
+        with pytest.raises(openai.BadRequestError, match=r"item_reference.*not found at this gateway"):
+            client.responses.create(model="talk", input=[{"type": "item_reference", "id": first.output[0].id}])
+
+
+def test_frameworks_continue_by_the_previous_response(url):
+    question = "Why? " * 20
+    chat = ChatOpenAI(model="talk", base_url=url, api_key="unused", use_previous_response_id=True, use_responses_api=True)
+    first = chat.invoke(question)
+    assert chat.invoke([question, first, "And?"]).usage_metadata["input_tokens"] > first.usage_metadata["input_tokens"]
+
+    model = OpenAIResponsesModel("talk", provider=OpenAIProvider(base_url=url, api_key="unused"))
+    agent = Agent(model, model_settings={"openai_previous_response_id": "auto"})
+    run = agent.run_sync(question)
+    second = agent.run_sync("And?", message_history=run.all_messages())
+    assert second.response.usage.input_tokens > run.response.usage.input_tokens
+
+
+def test_other_state_and_hosted_tools_are_rejected_with_the_reason(client):
+    with pytest.raises(openai.BadRequestError, match=r"conversation.*use previous_response_id"):
+        client.responses.create(model="talk", input="Why?", conversation="conv_1")
+    with pytest.raises(openai.NotFoundError, match="previous_response_id"):
+        client.conversations.create()
     with pytest.raises(openai.BadRequestError, match="web_search"):
         client.responses.create(model="talk", input="Why?", tools=[{"type": "web_search"}])
     for stored in (client.responses.retrieve, client.responses.delete, client.responses.cancel):
-        with pytest.raises(openai.NotFoundError, match="not stored"):
+        with pytest.raises(openai.NotFoundError, match="not retrieved, cancelled or deleted"):
             stored("resp_1")
 
 

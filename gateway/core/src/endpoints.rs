@@ -156,8 +156,11 @@ impl<'a> Route<'a> {
         }
         let (first, target) = at(path).ok_or_else(|| {
             let text = if path.starts_with("/v1/responses/") {
-                "responses are not stored, so only POST /v1/responses is served: keep its output, and send the \
-                 whole conversation in input"
+                "only POST /v1/responses is served: a stored response can be continued with previous_response_id, \
+                 but not retrieved, cancelled or deleted; store: false keeps one from being stored"
+            } else if path.starts_with("/v1/conversations") {
+                "conversations are not served: continue a response with previous_response_id, or send the whole \
+                 conversation in input"
             } else if matches!(path, "/api/pull" | "/api/push" | "/api/create" | "/api/copy" | "/api/delete")
             {
                 // `ollama run` also pulls, if it does not find the model.

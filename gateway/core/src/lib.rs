@@ -36,6 +36,7 @@ pub mod routing;
 pub mod telemetry;
 pub mod time;
 pub mod transport;
+pub mod turns;
 pub mod worker_pool;
 
 pub use lineside_gateway_upstream as upstream;

@@ -167,6 +167,13 @@ impl<'a> RequestContext<'a> {
         Ok((encoding::utf8(bytes, &mut room)?, room))
     }
 
+    /// Keeps the request in the cluster if an earlier turn of its conversation `was_local_only`. Returns whether it is
+    /// local-only now, for whatever reason. Call it after the body is read, and before [`Self::inference`].
+    pub fn inherit_local_only(&mut self, was_local_only: bool) -> bool {
+        self.state.is_local_only |= was_local_only;
+        self.state.is_local_only || self.caller.egress().is_local_only
+    }
+
     /// Takes a permit for this request.
     ///
     /// # Errors

@@ -49,4 +49,5 @@ mod statistics;
 mod tasks;
 mod texts;
 mod tls;
+mod turns;
 mod webhooks;

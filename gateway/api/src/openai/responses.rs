@@ -1,11 +1,14 @@
-//! `POST /v1/responses`: OpenAI's Responses API as a codec on a chat. Nothing is stored between requests.
+//! `POST /v1/responses`: OpenAI's Responses API as a codec on a chat.
 //!
 //! ```text
-//! body ─► request, input, tools ─► a chat's Generation ─► encoder ─► output: the response, or its events
+//! body ─► request, history, input, tools ─► a chat's Generation ─► encoder ─► output: the response, or its events
+//!                     ▲                                               │
+//!                     └─────────────── stored turns ◄─────────────────┘
 //! ```
 
 mod encoder;
 mod fields;
+mod history;
 mod input;
 mod json;
 mod output;
@@ -14,23 +17,29 @@ mod request;
 mod tests;
 mod tools;
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use http::StatusCode;
 use lineside_gateway_core::{
     admission::auth::Permission,
     errors::{PromptField, Rejection},
+    gateway::shared::Shared,
     inference::{Generation, GenerationRequest, split_tag},
     json::{encoding, lenient::repair_surrogates},
     request_context::RequestContext,
-    transport::{headers::new_request_id, response::HttpResponse},
+    transport::{body::Reservation, headers::new_request_id, response::HttpResponse},
+    turns::{Turn, TurnOwner},
 };
 use lineside_wire::wall_clock;
 use tokio::time::Instant;
 
 use super::errors::naming_prompt;
 use encoder::Encoder;
+use history::CONVERSATION_BYTES_MAX;
 use output::Response;
 
 pub use fields::RESPONSES_FIELDS;
@@ -47,13 +56,19 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         let body = repair_surrogates(body);
         let name = request::model(&body).map_err(|fault| encoding::or_encoding(&body, fault))?;
         ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
-        let request = ResponsesRequest::parse(&body)?;
+        let (shared, owner) = (Arc::clone(ctx.shared()), TurnOwner::of(ctx.caller, &ctx.head.headers));
+        let mut request = ResponsesRequest::read(&body, &|id| shared.turns.get(owner, id, Instant::now()))?;
         drop(body);
+        request.conversation.is_local_only = ctx.inherit_local_only(request.conversation.is_local_only);
+        // A job may run on any gateway, and a batch would evict its caller's conversations.
+        request.echo.store &= ctx.job_timeout.is_none();
+        let stores = request.echo.store;
         let inference = ctx.inference()?.ignoring(&request.options.ignored);
         let model = inference.language_model(name.as_deref(), None)?;
         let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
-        let (echo, is_stream) = request.into_echo();
+        let (echo, is_stream, conversation) = request.into_parts();
         drop(room);
+        let pending = stores.then(|| PendingTurn::new(shared, owner, conversation)).transpose()?;
         let name = name.unwrap_or_else(|| model.name.as_str().to_owned());
         let response = Response::new(new_request_id().to_str().unwrap_or_default(), name, echo, now());
         let mut generation = inference
@@ -65,10 +80,14 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         let mut encoder = Encoder::new(response, is_stream);
         let response = if is_stream {
             let opening = stream::iter([encoder.take_events()]);
-            HttpResponse::events(opening.chain(stream::unfold(Some((encoder, generation)), next_events)))
+            let running = Running { encoder, generation, pending };
+            HttpResponse::events(opening.chain(stream::unfold(Some(running), next_events)))
         } else {
             while let Some(item) = generation.next().await? {
                 encoder.push(item, now());
+            }
+            if let Some(pending) = pending {
+                pending.store(&encoder);
             }
             HttpResponse::json(StatusCode::OK, encoder.response())
         };
@@ -76,27 +95,82 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
     })
 }
 
+/// A conversation that is stored once its response is there.
+struct PendingTurn {
+    shared: Arc<Shared>,
+    owner: TurnOwner,
+    conversation: Turn,
+    /// A short request can refer to a long conversation, so its body's share of the memory budget does not cover it.
+    _room: Reservation,
+}
+
+impl PendingTurn {
+    fn new(shared: Arc<Shared>, owner: TurnOwner, conversation: Turn) -> Result<Self, Rejection> {
+        let room = shared.bodies.reserve(conversation.bytes())?;
+        Ok(Self { shared, owner, conversation, _room: room })
+    }
+
+    /// Stores each output item under its id, and the whole conversation under the response's. They are evicted
+    /// separately, and a client uses only one of the two kinds.
+    fn store(self, encoder: &Encoder) {
+        let Self { shared, owner, mut conversation, .. } = self;
+        let (is_local_only, now) = (conversation.is_local_only, Instant::now());
+        for (id, item) in encoder.output_as_input() {
+            conversation.items.push(item.clone());
+            shared.turns.insert(owner, id, Turn { items: vec![item], is_local_only }, now);
+        }
+        if conversation.bytes() <= CONVERSATION_BYTES_MAX {
+            shared.turns.insert(owner, encoder.response().id.clone(), conversation, now);
+        }
+    }
+}
+
 /// A stream that has not ended.
-type Running = Option<(Encoder, Generation)>;
+struct Running {
+    encoder: Encoder,
+    generation: Generation,
+    pending: Option<PendingTurn>,
+}
+
+impl Running {
+    fn store(&mut self) {
+        if let Some(pending) = self.pending.take() {
+            pending.store(&self.encoder);
+        }
+    }
+}
+
+/// A client that stops a stream, or sees it fail, has the ids already and refers to them in its next turn.
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.store();
+    }
+}
 
 /// Waits for the next events of a stream.
-async fn next_events(running: Running) -> Option<(Vec<u8>, Running)> {
-    let (mut encoder, mut generation) = running?;
+async fn next_events(running: Option<Running>) -> Option<(Vec<u8>, Option<Running>)> {
+    let mut running = running?;
     let silent_since = Instant::now();
     loop {
-        match generation.next().await {
-            Ok(item) => encoder.push(item?, now()),
+        let item = match running.generation.next().await {
+            Ok(item) => item?,
             Err(fault) => {
-                encoder.fail(&fault.into());
-                return Some((encoder.take_events(), None));
+                running.encoder.fail(&fault.into());
+                return Some((running.encoder.take_events(), None));
             }
+        };
+        let is_last = item.end.is_some();
+        running.encoder.push(item, now());
+        // Before the last event is sent, which the next turn may follow at once.
+        if is_last {
+            running.store();
         }
-        let mut events = encoder.take_events();
+        let mut events = running.encoder.take_events();
         if events.is_empty() && silent_since.elapsed() >= SILENCE_MAX {
             events.extend_from_slice(b": keep-alive\n\n");
         }
         if !events.is_empty() {
-            return Some((events, Some((encoder, generation))));
+            return Some((events, Some(running)));
         }
     }
 }

@@ -155,7 +155,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .says(
             "Create a response",
             "OpenAI's Responses API for language models, with function tools, structured output and reasoning. \
-             Responses are not stored: send the whole conversation in `input`.",
+             Unless `store` is false, this gateway keeps a response in memory for its caller's next turn.",
         )
         .needs(Permission::Infer)
         .checks_itself()

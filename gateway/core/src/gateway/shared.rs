@@ -37,6 +37,7 @@ use crate::{
         shared_memory::{Access, Regions},
         tls::WebTls,
     },
+    turns::Turns,
 };
 
 /// The parts of one gateway, over all its shards, HTTP and QUIC together. No part holds this whole.
@@ -57,6 +58,7 @@ pub struct Shared {
     pub routing: Routing,
     pub timeouts: Arc<Timeouts>,
     pub(crate) conversations: Conversations,
+    pub turns: Turns,
     pub metrics: Metrics,
     pub tracer: Arc<Tracer>,
     /// The last requests, which the web UI shows.
@@ -90,6 +92,7 @@ impl Shared {
             regions: Arc::default(),
             timeouts: Arc::default(),
             conversations: Conversations::default(),
+            turns: Turns::default(),
             recent: Recent::default(),
             observers: Observers::default(),
             reloading: Mutex::default(),
@@ -151,10 +154,11 @@ impl Shared {
         unix_ms(self.clock.now())
     }
 
-    /// Forgets clients that have their full quotas again.
+    /// Forgets clients that have their full quotas again, and turns that have expired.
     pub fn forget_idle(&self) {
         self.limits.forget_idle();
         self.auth.forget_idle();
+        self.turns.forget_idle(Instant::now());
     }
 
     /// From now on this gateway says that it is not ready, and rejects inferences over QUIC, whose clients then go

@@ -24,10 +24,12 @@ fn request() -> Value {
         "properties": {
             "model": text("The model's name; optional if there is only one language model."),
             "input": {
-                "description": "A user's message, or the whole conversation as items: message, reasoning, \
-                                function_call and function_call_output.",
+                "description": "A user's message, or items: message, reasoning, function_call, \
+                                function_call_output, and item_reference for a stored output item.",
                 "anyOf": [{"type": "string"}, objects],
             },
+            "previous_response_id": text("A response that this gateway has stored, whose conversation comes before `input`."),
+            "store": {"type": "boolean", "default": true, "description": "Whether the gateway keeps the response in memory for a next turn."},
             "instructions": text("The system message."),
             "max_output_tokens": count("Upper bound on the generated tokens, reasoning included."),
             "temperature": {"type": "number", "description": "0 always picks the most likely token."},
@@ -80,7 +82,7 @@ fn response() -> Value {
             "model": text("As in the request."),
             "output": {"type": "array", "items": item},
             "usage": nullable("Input and output tokens, and how many of them were cached or reasoning."),
-            "store": {"const": false},
+            "store": flag("Whether this gateway keeps it in memory for a next turn."),
         },
     })
 }

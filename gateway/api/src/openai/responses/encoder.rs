@@ -8,7 +8,7 @@ use http::StatusCode;
 use lineside_gateway_core::{errors::Rejection, inference::first_token_of};
 use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, ToolCall};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use super::output::{Item, ItemBody, Logprob, Part, Response, Status, usage};
 use crate::openai::errors::error_body;
@@ -77,6 +77,12 @@ impl Encoder {
 
     pub(super) const fn response(&self) -> &Response {
         &self.response
+    }
+
+    /// Returns the items so far, with their ids, as a later request's `input` would have them.
+    pub(super) fn output_as_input(&self) -> Vec<(String, Box<RawValue>)> {
+        let done = self.response.output.iter().map(|item| (item.id.clone(), item.body.as_input()));
+        done.chain(self.open.iter().map(|(id, part)| (id.clone(), part.as_input()))).collect()
     }
 
     /// Returns the events since the last call.

@@ -2,7 +2,6 @@
 
 use lineside_gateway_core::inference::Field;
 
-const STATELESS: &str = "responses are not stored, so send the whole conversation in input";
 const CACHE: &str = "nodes reuse the KV cache of a conversation by themselves";
 const CALLER: &str = "callers are identified by their API key";
 
@@ -12,7 +11,7 @@ pub const RESPONSES_FIELDS: &[Field] = &[
     Field::rejected("background", &["false"], "submit a job with the header Prefer: respond-async"),
     Field::ignored("background_options", "background is rejected"),
     Field::rejected("context_management", &["[]"], "shorten the input, or set truncation to auto"),
-    Field::rejected("conversation", &[], STATELESS),
+    Field::rejected("conversation", &[], "use previous_response_id, or send the whole conversation in input"),
     Field::honoured("include"),
     Field::honoured("input"),
     Field::honoured("instructions"),
@@ -23,7 +22,7 @@ pub const RESPONSES_FIELDS: &[Field] = &[
     Field::honoured("model"),
     Field::rejected("moderation", &[], "check the text with a classifier of your own"),
     Field::honoured("parallel_tool_calls"),
-    Field::rejected("previous_response_id", &[], STATELESS),
+    Field::honoured("previous_response_id"),
     Field::rejected("prompt", &[], "prompt templates are not stored, so send instructions and input"),
     Field::ignored("prompt_cache_key", CACHE),
     Field::ignored("prompt_cache_options", CACHE),
@@ -31,7 +30,7 @@ pub const RESPONSES_FIELDS: &[Field] = &[
     Field::honoured("reasoning"),
     Field::ignored("safety_identifier", CALLER),
     Field::ignored("service_tier", "there is one tier"),
-    Field::ignored("store", "nothing is stored, and the response says store: false"),
+    Field::honoured("store"),
     Field::honoured("stream"),
     Field::ignored("stream_options", "events have no obfuscation padding"),
     Field::honoured("temperature"),

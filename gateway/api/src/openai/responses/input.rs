@@ -111,20 +111,37 @@ struct Function<'a> {
 #[derive(Default)]
 struct Chat<'a>(Vec<Message<'a>>);
 
-/// Returns the messages as JSON.
-pub(super) fn messages(instructions: Option<&str>, input: Option<&RawValue>) -> Result<Box<RawValue>, Fault> {
-    let input = input.ok_or_else(|| invalid("input is missing: send a string or an array of items"))?;
+impl Item<'_> {
+    fn kind(&self) -> &str {
+        // Both a message and a reference may leave out their type.
+        let is_reference = self.id.is_some() && self.role.is_none() && self.content.is_none();
+        self.kind.as_deref().unwrap_or(if is_reference { "item_reference" } else { "message" })
+    }
+}
+
+/// Returns the id that an item refers to, if it is an `item_reference`.
+pub(super) fn referred_id(item: &RawValue, place: &str) -> Result<Option<String>, Fault> {
+    let item: Item<'_> = object(item, place)?;
+    if item.kind() != "item_reference" {
+        return Ok(None);
+    }
+    item.id.map(Some).ok_or_else(|| invalid(format!("{place}.id is missing")))
+}
+
+/// Returns the messages as JSON. The first `earlier` items are stored ones, and none is a reference.
+pub(super) fn messages(
+    instructions: Option<&str>,
+    items: &[Box<RawValue>],
+    earlier: usize,
+) -> Result<Box<RawValue>, Fault> {
     let mut chat = Chat::default();
     if let Some(instructions) = instructions.filter(|instructions| !instructions.is_empty()) {
         chat.say(Role::System, instructions);
     }
-    if let Some(text) = string(input) {
-        chat.say(Role::User, &text);
-    } else {
-        for (index, item) in array(input, "input", "a string or an array of items")?.into_iter().enumerate() {
-            let place = format!("input[{index}]");
-            chat.add(object(item, &place)?, &place)?;
-        }
+    for (index, item) in items.iter().enumerate() {
+        // Stored items were valid before, so an error is about one of `input`.
+        let place = format!("input[{}]", index.saturating_sub(earlier));
+        chat.add(object(item, &place)?, &place)?;
     }
     if chat.0.is_empty() {
         return Err(invalid("input is empty: send at least one message"));
@@ -136,9 +153,7 @@ impl<'a> Chat<'a> {
     fn add(&mut self, item: Item<'a>, place: &str) -> Result<(), Fault> {
         let missing = |member: &str| invalid(format!("{place}.{member} is missing"));
         let text = |json, member: &str| text_of(json, &format_args!("{place}.{member}"));
-        // Both a message and a reference may leave out their type.
-        let is_reference = item.id.is_some() && item.role.is_none() && item.content.is_none();
-        match item.kind.as_deref().unwrap_or(if is_reference { "item_reference" } else { "message" }) {
+        match item.kind() {
             "message" => {
                 let role = role_of(&item.role.ok_or_else(|| missing("role"))?, place)?;
                 let content = item.content.ok_or_else(|| missing("content"))?;
@@ -221,18 +236,11 @@ fn role_of(role: &str, place: &str) -> Result<Role, Fault> {
 }
 
 fn unsupported_item(kind: &str, place: &str) -> Fault {
-    invalid(if kind == "item_reference" {
-        format!(
-            "{place} is an item_reference, but responses are not stored: send the item itself. Clients do that \
-             with store: false, in Vercel's AI SDK providerOptions: {{openai: {{store: false}}}}"
-        )
-    } else {
-        format!(
-            "{place} has the type {:?}, which is not supported: send only message, reasoning, function_call and \
-             function_call_output",
-            excerpt(kind)
-        )
-    })
+    invalid(format!(
+        "{place} has the type {:?}, which is not supported: send only message, reasoning, function_call, \
+         function_call_output and item_reference",
+        excerpt(kind)
+    ))
 }
 
 /// Returns the text of a content that cannot have images.

@@ -2,9 +2,9 @@
 
 use lineside_wire::{GeneratedEnd, TokenLogprob};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json, value::RawValue};
 
-use super::request::Echo;
+use super::{json::raw, request::Echo};
 
 #[derive(Serialize)]
 pub(super) struct Response {
@@ -19,8 +19,6 @@ pub(super) struct Response {
     pub(super) output: Vec<Item>,
     pub(super) usage: Value,
     background: bool,
-    store: bool,
-    previous_response_id: (),
     #[serde(flatten)]
     echo: Echo,
 }
@@ -88,8 +86,6 @@ impl Response {
             output: Vec::new(),
             usage: Value::Null,
             background: false,
-            store: false,
-            previous_response_id: (),
             echo,
         }
     }
@@ -100,7 +96,27 @@ impl Response {
     }
 }
 
+impl ItemBody {
+    /// Returns it as an item of a later request's `input`.
+    pub(super) fn as_input(&self) -> Box<RawValue> {
+        match self {
+            Self::Reasoning { content, .. } | Self::Message { content, .. } => {
+                content.first().map_or_else(|| raw(self), Part::as_input)
+            }
+            Self::FunctionCall { .. } => raw(self),
+        }
+    }
+}
+
 impl Part {
+    /// Returns its item for a later request's `input`, without the log probabilities, which are far larger than the text.
+    pub(super) fn as_input(&self) -> Box<RawValue> {
+        raw(&match self {
+            Self::ReasoningText { text } => json!({"type": "reasoning", "content": text}),
+            Self::OutputText { text, .. } => json!({"role": "assistant", "content": text}),
+        })
+    }
+
     pub(super) const fn is_reasoning(&self) -> bool {
         matches!(self, Self::ReasoningText { .. })
     }
@@ -131,7 +147,7 @@ impl Logprob {
 }
 
 pub(super) fn usage(end: &GeneratedEnd, reasoning_tokens: u32) -> Value {
-    serde_json::json!({
+    json!({
         "input_tokens": end.prompt_tokens,
         "input_tokens_details": {"cached_tokens": end.cached_tokens, "cache_write_tokens": 0},
         "output_tokens": end.completion_tokens,

@@ -4,6 +4,7 @@ use lineside_gateway_core::{
     errors::{excerpt, invalid},
     inference::{GenerationOptions, MESSAGES_FIELDS, Prompt, check_fields},
     json::{bounded::Named, lenient},
+    turns::Turn,
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use serde_json::{Value, json, value::RawValue};
 
 use super::{
     fields::{REASONING_FIELDS, RESPONSES_FIELDS, TEXT_FIELDS},
+    history::{History, Lookup},
     input,
     json::{array, object, raw, string},
     tools::{self, ChatTools},
@@ -24,7 +26,9 @@ pub struct ResponsesRequest {
     pub(super) options: GenerationOptions,
     pub(super) messages: Box<RawValue>,
     pub(super) tools: Option<Box<RawValue>>,
-    echo: Echo,
+    /// Its items and the earlier ones, without `instructions`, which apply to one response only.
+    pub(super) conversation: Turn,
+    pub(super) echo: Echo,
     is_stream: bool,
 }
 
@@ -35,7 +39,9 @@ pub(super) struct Echo {
     max_output_tokens: Option<u64>,
     metadata: Box<RawValue>,
     parallel_tool_calls: bool,
+    previous_response_id: Option<String>,
     reasoning: Value,
+    pub(super) store: bool,
     temperature: Option<f32>,
     text: Box<RawValue>,
     tool_choice: Box<RawValue>,
@@ -57,8 +63,10 @@ struct Fields<'a> {
     max_output_tokens: Option<u64>,
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
+    previous_response_id: Option<String>,
     #[serde(borrow)]
     reasoning: Option<&'a RawValue>,
+    store: Option<bool>,
     stream: Option<bool>,
     #[serde(borrow)]
     text: Option<&'a RawValue>,
@@ -115,29 +123,36 @@ pub(super) fn model(body: &[u8]) -> Result<Option<String>, Fault> {
 }
 
 impl ResponsesRequest {
-    /// Reads a body.
+    /// Reads a body, as a gateway does that has stored nothing.
     ///
     /// # Errors
     /// It is malformed, or asks for something that is not supported.
     pub fn parse(body: &[u8]) -> Result<Self, Fault> {
+        Self::read(body, &|_| None)
+    }
+
+    pub(super) fn read(body: &[u8], lookup: Lookup<'_>) -> Result<Self, Fault> {
         let mut options = GenerationOptions::read(&[RESPONSES_FIELDS, MESSAGES_FIELDS], body, true)?;
         let fields: Fields<'_> = serde_json::from_slice(body).map_err(|error| malformed(&error))?;
-        let messages = input::messages(fields.instructions.as_deref(), fields.input)?;
+        // Typed clients write an empty string for none.
+        let previous = fields.previous_response_id.as_deref().filter(|id| !id.is_empty());
+        let History { conversation, earlier, .. } = History::resolve(previous, fields.input, lookup)?;
+        let messages = input::messages(fields.instructions.as_deref(), &conversation.items, earlier)?;
         let ChatTools { tools, choice } = tools::translate(fields.tools, fields.tool_choice)?;
         options.tool_choice = choice;
         fields.apply(&mut options)?;
         let is_stream = fields.stream == Some(true);
         let echo = fields.into_echo(&options)?;
-        Ok(Self { options, messages, tools, echo, is_stream })
+        Ok(Self { options, messages, tools, conversation, echo, is_stream })
     }
 
     pub(super) fn prompt(&self) -> Prompt<'_> {
         Prompt::Chat { messages: &self.messages, tools: self.tools.as_deref() }
     }
 
-    /// Frees the prompt. Returns what the response repeats, and whether it is streamed.
-    pub(super) fn into_echo(self) -> (Echo, bool) {
-        (self.echo, self.is_stream)
+    /// Frees the prompt. Returns what the response repeats, whether it is streamed, and the conversation.
+    pub(super) fn into_parts(self) -> (Echo, bool, Turn) {
+        (self.echo, self.is_stream, self.conversation)
     }
 }
 
@@ -193,7 +208,9 @@ impl Fields<'_> {
             max_output_tokens: self.max_output_tokens,
             metadata: or(self.metadata, json!({})),
             parallel_tool_calls: options.parallel_tool_calls != Some(false),
+            previous_response_id: self.previous_response_id,
             reasoning: json!({"effort": effort, "summary": null}),
+            store: self.store != Some(false),
             temperature: options.sampling.temperature,
             text: or(self.text, json!({"format": {"type": "text"}})),
             tool_choice: or(self.tool_choice, json!("auto")),

@@ -1,8 +1,14 @@
+use std::sync::Arc;
+
+use lineside_gateway_core::turns::Turn;
 use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Encoder, Response, ResponsesRequest, json::ENTRIES_MAX};
+use super::{
+    CONVERSATION_BYTES_MAX, Encoder, Response, ResponsesRequest,
+    json::{ENTRIES_MAX, raw},
+};
 
 fn parse(body: &Value) -> Result<ResponsesRequest, Fault> {
     ResponsesRequest::parse(body.to_string().as_bytes())
@@ -78,13 +84,15 @@ fn what_is_not_supported_is_rejected_by_name() {
     let allowed =
         json!({"type": "allowed_tools", "mode": "auto", "tools": [{"type": "function", "name": "x"}]});
     for (field, value, expected) in [
-        ("previous_response_id", json!("resp_1"), "not stored"),
+        ("previous_response_id", json!("resp_1"), "\"resp_1\", which is not found at this gateway"),
+        ("conversation", json!("conv_1"), "conversation is not supported: use previous_response_id"),
         ("background", json!(true), "respond-async"),
         ("input", json!(null), "input is missing"),
         ("input", json!([]), "input is empty"),
         ("input", json!(7), "input must be a string or an array"),
         ("input", json!(vec![0; ENTRIES_MAX + 1]), "send fewer"),
-        ("input", json!([{"id": "msg_1"}]), "input[0] is an item_reference"),
+        ("input", json!([{"id": "msg_1"}]), "the item_reference input[0] names the item \"msg_1\""),
+        ("input", json!([{"type": "item_reference"}]), "input[0].id is missing"),
         ("input", json!([{"type": "web_search_call"}]), "web_search_call"),
         ("input", json!([{"role": "tool", "content": "61"}]), "function_call_output"),
         ("input", part(json!({"type": "input_file"})), "input[0].content[0] has the type \"input_file\""),
@@ -110,7 +118,7 @@ fn encode(items: impl IntoIterator<Item = GeneratedItem>, is_stream: bool) -> En
     let request =
         ResponsesRequest::parse(b"{\"input\": \"?\", \"metadata\": {\r\n\"line\": \"4\"\n}}").unwrap();
     let mut encoder =
-        Encoder::new(Response::new("1", "talk".to_owned(), request.into_echo().0, 5), is_stream);
+        Encoder::new(Response::new("1", "talk".to_owned(), request.into_parts().0, 5), is_stream);
     for item in items {
         encoder.push(item, 6);
     }
@@ -211,6 +219,52 @@ fn a_failed_stream_ends_with_an_error_and_the_partial_output() {
     assert_eq!([&error["message"], &error["error"]["message"]], ["lost"; 2]);
     assert_eq!(failed["response"]["error"], json!({"code": "server_error", "message": "lost"}));
     assert_eq!(failed["response"]["output"][0]["status"], "incomplete");
+}
+
+/// Reads a request at a gateway where every id stands for this turn.
+fn continuing(turn: Turn, body: &Value) -> Result<ResponsesRequest, Fault> {
+    let turn = Arc::new(turn);
+    ResponsesRequest::read(body.to_string().as_bytes(), &|_| Some(Arc::clone(&turn)))
+}
+
+#[test]
+fn stored_output_is_the_same_chat_as_output_that_is_sent_back() {
+    let items = || [reasoning("Hm."), text("Wait."), call(), end(FinishReason::ToolCalls)];
+    let result = json!({"type": "function_call_output", "call_id": "abc234567", "output": "61"});
+    let mut input = whole(items())["output"].take();
+    input.as_array_mut().unwrap().push(result.clone());
+
+    let stored = encode(items(), true).output_as_input().into_iter().map(|(_, item)| item).collect();
+    let body = json!({"previous_response_id": "resp_1", "input": [result]});
+    let request = continuing(Turn { items: stored, is_local_only: true }, &body).unwrap();
+    let continued: Value = serde_json::from_str(request.messages.get()).unwrap();
+    assert_eq!(continued, messages(&json!({"input": input})));
+    assert!(request.conversation.is_local_only);
+}
+
+#[test]
+fn a_stopped_stream_has_its_text_so_far_under_the_announced_id() {
+    let output = encode([text("Half")], true).output_as_input();
+    let [(id, item)] = &output[..] else { panic!("not one item") };
+    assert_eq!((id.as_str(), item.get()), ("msg_1_0", r#"{"role":"assistant","content":"Half"}"#));
+}
+
+#[test]
+fn references_are_checked_for_their_kind_and_their_size() {
+    let item = raw(&json!({"role": "assistant", "content": "a".repeat(CONVERSATION_BYTES_MAX / 100)}));
+    for (body, expected) in [
+        (json!({"previous_response_id": "msg_1_0"}), "names the response"),
+        (json!({"input": [{"id": "resp_1"}]}), "names the item"),
+        (json!({"input": vec![json!({"id": "msg_1_0"}); 100]}), "more than 8 MiB"),
+        (
+            json!({"previous_response_id": "resp_1", "input": [{"role": "user"}]}),
+            "input[0].content is missing",
+        ),
+    ] {
+        let turn = Turn { items: vec![item.clone()], is_local_only: false };
+        let message = continuing(turn, &body).err().map(|fault| fault.message).unwrap_or_default();
+        assert!(message.contains(expected), "{message:?} lacks {expected:?}");
+    }
 }
 
 proptest! {

@@ -63,6 +63,11 @@ impl Caller {
         }
     }
 
+    /// The API key in its request's `headers`, if that is not one of the cluster and the caller has no certificate.
+    pub(crate) fn unverified_name<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+        super::shown(headers).filter(|_| matches!(self.who, Who::Anonymous))
+    }
+
     /// Whose the jobs are that it hands in.
     pub fn owner(&self) -> Owner {
         match &self.who {

@@ -1,0 +1,247 @@
+//! Earlier turns of conversations, which a later request of the same caller can name by id. In memory only.
+//!
+//! When the store is full, the client that holds the most loses what it has not used for the longest time, so no client
+//! can displace the conversations of one that holds less.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use http::HeaderMap;
+use lineside_jobs::Owner;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use crate::admission::auth::{Caller, Who};
+
+/// Most bytes of all turns. Clients store by default, so a small board must be able to spare them.
+const BYTES_MAX: usize = 64 << 20;
+
+/// How long a turn is kept after its last use: a conversation survives a night.
+const IDLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// What a turn and an item cost beside their JSON, in ids, map entries and allocations.
+const TURN_OVERHEAD_BYTES: usize = 512;
+const ITEM_OVERHEAD_BYTES: usize = 32;
+
+/// What an id stands for: one item of a conversation, or all of them up to a response.
+#[derive(Debug)]
+pub struct Turn {
+    pub items: Vec<Box<RawValue>>,
+    /// Whether a request that uses it must stay in the cluster.
+    pub is_local_only: bool,
+}
+
+impl Turn {
+    /// Returns the memory that it takes.
+    pub fn bytes(&self) -> usize {
+        let items: usize = self.items.iter().map(|item| item.get().len() + ITEM_OVERHEAD_BYTES).sum();
+        items + TURN_OVERHEAD_BYTES
+    }
+}
+
+/// The caller of a turn.
+#[derive(Clone, Copy, Debug)]
+pub struct TurnOwner {
+    reader: Identity,
+    /// Whose share of the store it counts towards. Never an unverified name, of which a client can invent any number.
+    share: Identity,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Identity {
+    Verified(Owner),
+    /// The hash of an API key that the cluster did not issue. An application's replicas have it in common.
+    Name(u64),
+    Address(IpAddr),
+}
+
+impl TurnOwner {
+    pub fn of(caller: &Caller, headers: &HeaderMap) -> Self {
+        let share = match caller.who {
+            Who::Anonymous => Identity::Address(caller.address.to_canonical()),
+            Who::Key(_) | Who::Certificate(_) | Who::Internal { .. } => Identity::Verified(caller.owner()),
+        };
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let reader =
+            caller.unverified_name(headers).map_or(share, |name| Identity::Name(hasher.hash_one(name)));
+        Self { reader, share }
+    }
+}
+
+/// The turns of all shards of a gateway.
+#[derive(Default)]
+pub struct Turns(Mutex<Store>);
+
+#[derive(Default)]
+struct Store {
+    entries: HashMap<String, Entry>,
+    shares: HashMap<Identity, Share>,
+    bytes: usize,
+}
+
+struct Entry {
+    turn: Arc<Turn>,
+    owner: TurnOwner,
+    bytes: usize,
+    used: Instant,
+}
+
+#[derive(Default)]
+struct Share {
+    bytes: usize,
+    /// The ids of its entries, least recently used first.
+    by_use: BTreeSet<(Instant, String)>,
+}
+
+impl Turns {
+    /// Stores a turn, and evicts others to make room.
+    pub fn insert(&self, owner: TurnOwner, id: String, turn: Turn, now: Instant) {
+        let entry = Entry { bytes: turn.bytes(), turn: Arc::new(turn), owner, used: now };
+        let mut store = self.lock();
+        store.add(id, entry);
+        while store.bytes > BYTES_MAX {
+            let largest = store.shares.values().max_by_key(|share| share.bytes);
+            let Some((_, id)) = largest.and_then(|share| share.by_use.first()).cloned() else { break };
+            store.remove(&id);
+        }
+    }
+
+    /// Returns a turn of this caller, which counts as a use. Another caller's turn is as unknown as none.
+    pub fn get(&self, owner: TurnOwner, id: &str, now: Instant) -> Option<Arc<Turn>> {
+        let mut store = self.lock();
+        store.entries.get(id).filter(|entry| entry.owner.reader == owner.reader && entry.is_fresh(now))?;
+        let entry = store.remove(id)?;
+        let turn = Arc::clone(&entry.turn);
+        store.add(id.to_owned(), Entry { used: now, ..entry });
+        Some(turn)
+    }
+
+    /// Frees the turns that have expired.
+    pub(crate) fn forget_idle(&self, now: Instant) {
+        let mut store = self.lock();
+        let expired = store.entries.iter().filter(|(_, entry)| !entry.is_fresh(now));
+        let expired: Vec<_> = expired.map(|(id, _)| id.clone()).collect();
+        for id in &expired {
+            store.remove(id);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Store> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Entry {
+    fn is_fresh(&self, now: Instant) -> bool {
+        now < self.used + IDLE_MAX
+    }
+}
+
+impl Store {
+    fn add(&mut self, id: String, entry: Entry) {
+        self.remove(&id);
+        let share = self.shares.entry(entry.owner.share).or_default();
+        share.by_use.insert((entry.used, id.clone()));
+        share.bytes += entry.bytes;
+        self.bytes += entry.bytes;
+        self.entries.insert(id, entry);
+    }
+
+    fn remove(&mut self, id: &str) -> Option<Entry> {
+        let (id, entry) = self.entries.remove_entry(id)?;
+        self.bytes -= entry.bytes;
+        let share = self.shares.get_mut(&entry.owner.share).expect("every entry is in its share");
+        share.by_use.remove(&(entry.used, id));
+        share.bytes -= entry.bytes;
+        if share.by_use.is_empty() {
+            self.shares.remove(&entry.owner.share);
+        }
+        Some(entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn anonymous(host: u8, name: Option<u64>) -> TurnOwner {
+        let mut caller = Caller::internal(Who::Anonymous);
+        caller.address = Ipv4Addr::new(127, 0, 0, host).into();
+        let mut headers = HeaderMap::new();
+        if let Some(name) = name {
+            headers.insert("x-api-key", name.into());
+        }
+        TurnOwner::of(&caller, &headers)
+    }
+
+    fn turn(bytes: usize) -> Turn {
+        let item = RawValue::from_string(format!("\"{}\"", "a".repeat(bytes))).unwrap();
+        Turn { items: vec![item], is_local_only: false }
+    }
+
+    #[test]
+    fn without_a_valid_key_a_caller_is_its_name_or_else_its_address() {
+        let (turns, now) = (Turns::default(), Instant::now());
+        turns.insert(anonymous(1, None), "plain".to_owned(), turn(1), now);
+        turns.insert(anonymous(1, Some(7)), "named".to_owned(), turn(1), now);
+        let job = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
+        for (reader, expected) in [
+            (anonymous(1, None), [true, false]),
+            (anonymous(2, None), [false, false]),
+            (anonymous(2, Some(7)), [false, true]),
+            (anonymous(1, Some(8)), [false, false]),
+            (TurnOwner::of(&job, &HeaderMap::new()), [false, false]),
+        ] {
+            assert_eq!(
+                ["plain", "named"].map(|id| turns.get(reader, id, now).is_some()),
+                expected,
+                "{reader:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_turn_expires_after_its_last_use_and_leaves_nothing() {
+        let (turns, owner, start) = (Turns::default(), anonymous(1, None), Instant::now());
+        for id in ["used", "idle"] {
+            turns.insert(owner, id.to_owned(), turn(1), start);
+        }
+        assert!(turns.get(owner, "used", start + SECOND).is_some());
+        assert!(turns.get(owner, "idle", start + IDLE_MAX).is_none());
+        turns.forget_idle(start + IDLE_MAX);
+        assert_eq!(turns.lock().entries.keys().collect::<Vec<_>>(), ["used"]);
+
+        turns.forget_idle(start + IDLE_MAX + SECOND);
+        let store = turns.lock();
+        assert_eq!((store.entries.len(), store.shares.len(), store.bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_client_that_fills_the_store_evicts_its_own_unused_turns_under_whatever_names() {
+        let (turns, mut now) = (Turns::default(), Instant::now());
+        let (quiet, busy, large) = (anonymous(1, None), anonymous(2, Some(0)), turn(BYTES_MAX / 16));
+        let copy = || Turn { items: large.items.clone(), is_local_only: false };
+        for id in ["quiet", "quiet too"] {
+            turns.insert(quiet, id.to_owned(), copy(), now);
+        }
+        turns.insert(busy, "used".to_owned(), turn(1), now);
+        for name in 0..20 {
+            now += SECOND;
+            turns.insert(anonymous(2, Some(name)), name.to_string(), copy(), now);
+            assert!(turns.get(busy, "used", now).is_some() && turns.lock().bytes <= BYTES_MAX);
+        }
+        assert!(
+            turns.get(busy, "0", now).is_none() && turns.get(anonymous(2, Some(19)), "19", now).is_some()
+        );
+        assert!(["quiet", "quiet too"].iter().all(|id| turns.get(quiet, id, now).is_some()));
+    }
+}
