@@ -41,6 +41,11 @@ pub fn responses(bytes: &[u8]) {
     drop(ResponsesRequest::parse(bytes));
 }
 
+/// A body of `POST /api/generate`.
+pub fn ollama(bytes: &[u8]) {
+    lineside_gateway_api::ollama::fuzz(bytes);
+}
+
 /// Any body that may leave the cluster.
 pub fn egress(bytes: &[u8]) {
     std::hint::black_box((mark::in_body(bytes), truncated_format(bytes)));

@@ -4,6 +4,7 @@ import json
 import re
 
 import ollama
+import pydantic
 import pytest
 from harness import ROOT
 from harness.scripted import CHATML
@@ -60,6 +61,44 @@ def test_an_answer_has_the_form_that_is_asked_for(client):
     answer = client.chat("talk", messages=QUESTION, format=schema)
     assert json.loads(answer.message.content)["part"] in ["lid", "gear"]
     assert client.generate("talk", prompt="?", format="json", options={"num_predict": 9}).response.startswith("{")
+
+
+def test_a_format_from_pydantic_gets_no_further_properties(client):
+    class Verdict(pydantic.BaseModel):
+        ok: bool
+
+    class Report(pydantic.BaseModel):
+        verdict: Verdict
+
+    def has_more(schema, seed):
+        # The temperature makes the model random, and only a further property needs a comma.
+        options = {"seed": seed, "temperature": 2, "num_predict": 160}
+        return "," in client.chat("talk", messages=QUESTION, format=schema, options=options).message.content
+
+    assert not any(has_more(Report.model_json_schema(), seed) for seed in range(4))
+    assert any(has_more(Verdict.model_json_schema() | {"additionalProperties": True}, seed) for seed in range(24))
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_context_continues_the_conversation(local, stream):
+    def generate(prompt, **request):
+        response = local.generate("short", prompt=prompt, stream=stream, **request)
+        return list(response)[-1] if stream else response
+
+    first = generate("Is it?", system="Be brief.")
+    said = [("system", "Be brief."), ("user", "Is it?"), ("assistant", "Yes"), ("user", "Why?")]
+    chat = local.chat("short", messages=[{"role": role, "content": text} for role, text in said])
+    assert generate("Why?", context=first.context).prompt_eval_count == chat.prompt_eval_count
+    with pytest.raises(ollama.ResponseError, match="context is not one that Lineside returned"):
+        generate("Why?", context=[128006, 882, 128007])
+
+
+def test_a_context_that_is_too_long_loses_its_oldest_turns_and_says_so(scripted):
+    body = {"model": "short", "prompt": "x" * 150, "stream": False}
+    body["context"] = scripted.call("/api/generate", body)["context"]
+    response = scripted.post("/api/generate", body)
+    assert (response.headers["x-lineside-dropped"], response.json()["context"]) == ("messages=2", body["context"])
+    assert scripted.post("/api/generate", body | {"truncate": False}).status == 400
 
 
 def test_messages_with_calls_of_tools_and_their_results_are_read(client):

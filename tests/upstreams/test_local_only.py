@@ -100,6 +100,28 @@ def test_a_route(edge, tap, template):
     assert [way for way in ways if leaves(edge, tap, *way)] == []
 
 
+@pytest.mark.parametrize("mark", [None, "body", "header"])
+def test_a_later_turn_inherits_the_mark(edge, tap, mark):
+    def first(path, body):
+        body = body | {"model": "talk-short", "local_only": mark == "body"}
+        response = edge.post(path, body, {"X-Lineside-Local-Only": str(int(mark == "header"))})
+        assert response.status == 200, response
+        return response.json()
+
+    def turns(response):
+        return [{"previous_response_id": response["id"]}, {"input": [{"id": response["output"][0]["id"]}, *CHAT["messages"]]}]
+
+    # The edge answers the first two turns, of which only the first has the mark. The third is for the upstream's model.
+    ask = {"input": "a", "max_output_tokens": 1}
+    for turn in turns(first("/v1/responses", ask)):
+        second = edge.call("/v1/responses", ask | turn | {"model": "talk-short"})
+        for third in turns(second):
+            assert leaves(edge, tap, "/v1/responses", ask | third | {"model": "writer"}) == (mark is None)
+    ask = OLLAMA | {"prompt": "a"}
+    second = edge.call("/api/generate", ask | {"model": "talk-short", "context": first("/api/generate", ask)["context"]})
+    assert leaves(edge, tap, "/api/generate", ask | {"context": second["context"]}) == (mark is None)
+
+
 @pytest.mark.parametrize("method", METHODS)
 def test_a_method(edge, tap, method):
     call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": METHODS[method]}

@@ -26,6 +26,11 @@ fn every_seed_and_its_neighbours_pass_the_responses_parser() {
 }
 
 #[test]
+fn every_seed_and_its_neighbours_pass_the_ollama_parser() {
+    stable::try_all("openai", NEIGHBOURS, gateway::ollama);
+}
+
+#[test]
 fn every_seed_and_its_neighbours_pass_the_completions_parser() {
     stable::try_all("openai", NEIGHBOURS, gateway::completions);
 }

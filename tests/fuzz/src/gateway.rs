@@ -21,6 +21,11 @@ pub fn completions(bytes: &[u8]) {
     lineside_gateway::fuzzing::completions(bytes);
 }
 
+/// A body of `POST /api/generate`. It is part of the target `openai`.
+pub fn ollama(bytes: &[u8]) {
+    lineside_gateway::fuzzing::ollama(bytes);
+}
+
 /// Any body that may leave the cluster. It is part of the targets `openai` and `bmp`.
 pub fn egress(bytes: &[u8]) {
     lineside_gateway::fuzzing::egress(bytes);

@@ -26,6 +26,7 @@ pub use wire::{frame, message};
 pub fn openai(bytes: &[u8]) {
     lineside_gateway_upstream::fuzzing::openai(bytes);
     gateway::responses(bytes);
+    gateway::ollama(bytes);
     gateway::completions(bytes);
     gateway::batch_file(bytes);
     gateway::egress(bytes);

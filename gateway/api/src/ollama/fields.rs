@@ -45,7 +45,8 @@ pub const GENERATE_FIELDS: &[Field] = &[
     Field::honoured("think"),
     Field::honoured("logprobs"),
     Field::honoured("top_logprobs"),
-    Field::ignored("truncate", "a prompt that exceeds the context is rejected, never cut"),
+    Field::honoured("context"),
+    Field::honoured("truncate"),
     KEEP_ALIVE,
     SHIFT,
     RUNNER,
@@ -54,7 +55,6 @@ pub const GENERATE_FIELDS: &[Field] = &[
     Field::ignored("steps", NO_IMAGE_MODELS),
     Field::rejected("suffix", &["\"\""], "write the model's fill-in-the-middle tokens into a `raw` prompt"),
     Field::rejected("template", &["\"\""], "apply the template yourself, and send a `raw` prompt"),
-    Field::rejected("context", &["[]"], "send the conversation as messages to /api/chat"),
     IMAGES,
     RENDER_ONLY,
 ];

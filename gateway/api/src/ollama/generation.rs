@@ -16,6 +16,7 @@ use lineside_wire::GeneratedEnd;
 use tokio::time::Instant;
 
 use super::{
+    context::Context,
     request::Request,
     response::{Content, End, Failure, Form, Part},
 };
@@ -23,13 +24,18 @@ use super::{
 pub(super) async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse, Rejection> {
     let (body, _room) = ctx.json().await?;
     let body = lenient::repair_surrogates(body);
-    let request = Request::read(&body, form)?;
+    let mut request = Request::read(&body, form)?;
+    if let Some(context) = &mut request.context {
+        context.is_local_only = ctx.inherit_local_only(context.is_local_only);
+    }
     let shared = Arc::clone(ctx.shared());
     let inference = ctx.inference()?.ignoring(&request.ignored);
     let model = inference.language_model(Some(&request.common.model), None)?;
     let options = request.options(&model.capabilities, model.has_route)?;
     let begun = Instant::now();
-    let mut head = Head { form, model: request.common.model.to_string(), shared, begun, first: begun };
+    let context = request.context.take();
+    let mut head =
+        Head { form, model: request.common.model.to_string(), shared, begun, first: begun, context };
     let Some(prompt) = request.prompt(&model.capabilities) else {
         return Ok(json(head.part(Content::default(), Some(End::loaded()))));
     };
@@ -37,10 +43,14 @@ pub(super) async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<H
     let generation = inference.generate(generation).await?;
     head.first = Instant::now();
     let (flight, dropped) = (generation.flight(), generation.dropped());
+    if let Some(context) = &mut head.context {
+        context.drop_messages(dropped.messages);
+    }
     let response = if request.common.stream == Some(false) {
         let FinishedGeneration { text, reasoning, tool_calls, tokens, end, .. } = generation.whole().await?;
         let content = Content { text: &text, thinking: &reasoning, tool_calls: &tool_calls, tokens: &tokens };
-        json(head.part(content, end.map(|end| head.end(end))))
+        let end = end.map(|end| head.end(end));
+        json(head.part(content, end))
     } else {
         HttpResponse::lines(stream::unfold(Some((head, generation)), next))
     };
@@ -58,11 +68,18 @@ struct Head {
     shared: Arc<Shared>,
     begun: Instant,
     first: Instant,
+    /// The conversation so far, for the last part.
+    context: Option<Context>,
 }
 
 impl Head {
-    fn part(&self, content: Content<'_>, end: Option<End>) -> Vec<u8> {
-        Part::new(self.form, &self.model, self.shared.now_ms(), content, end).json()
+    fn part(&mut self, content: Content<'_>, end: Option<End>) -> Vec<u8> {
+        let mut part = Part::new(self.form, &self.model, self.shared.now_ms(), content, end);
+        if let Some(context) = &mut self.context {
+            context.push(content.text);
+            part.context = end.map(|_| context.encode());
+        }
+        part.json()
     }
 
     fn end(&self, end: GeneratedEnd) -> End {
@@ -72,7 +89,7 @@ impl Head {
 
 /// Returns the next line, and the state for the one after it.
 async fn next(state: Option<(Head, Generation)>) -> Option<(Vec<u8>, Option<(Head, Generation)>)> {
-    let (head, mut generation) = state?;
+    let (mut head, mut generation) = state?;
     loop {
         let item = match generation.next().await {
             Ok(item) => item?,
@@ -86,7 +103,8 @@ async fn next(state: Option<(Head, Generation)>) -> Option<(Vec<u8>, Option<(Hea
         if let Some(end) = item.end {
             // Front ends ignore the content of the last line.
             let mut lines = line.map(|line| [line, vec![b'\n']].concat()).unwrap_or_default();
-            lines.extend(head.part(Content::default(), Some(head.end(end))));
+            let end = head.end(end);
+            lines.extend(head.part(Content::default(), Some(end)));
             return Some((lines, None));
         }
         if let Some(line) = line {

@@ -2,12 +2,14 @@
 //!
 //! Models are those of the cluster. What changes models there (pull, create, delete) is not served: `lineside models` does it.
 
+mod context;
 mod embeddings;
 mod fields;
 mod generation;
 mod models;
 mod request;
 mod response;
+mod schema;
 
 use std::borrow::Cow;
 
@@ -50,6 +52,12 @@ pub fn answer<'a>(
             OllamaAction::Version => Ok(models::version()),
         }
     })
+}
+
+/// Decodes a body of `POST /api/generate` and discards it, for the fuzz target.
+pub fn fuzz(body: &[u8]) {
+    let model = lineside_wire::TextModel::default();
+    drop(request::Request::read(body, Form::Prompt).and_then(|request| request.options(&model, false)));
 }
 
 /// Reads a request.

@@ -17,7 +17,10 @@ use serde_json::{
     value::{RawValue, to_raw_value},
 };
 
-use super::{CHAT_FIELDS, GENERATE_FIELDS, MESSAGE_FIELDS, OPTION_FIELDS, Text, read, response::Form};
+use super::{
+    CHAT_FIELDS, GENERATE_FIELDS, MESSAGE_FIELDS, OPTION_FIELDS, Text, context::Context, read,
+    response::Form, schema,
+};
 
 /// Most messages of a conversation.
 const MESSAGES_MAX: usize = 10_000;
@@ -27,6 +30,8 @@ pub(super) struct Request<'a> {
     pub(super) common: Common<'a>,
     /// `None` in a request that only loads or unloads the model.
     input: Option<Input<'a>>,
+    /// The conversation up to this prompt, unless it is `raw`.
+    pub(super) context: Option<Context>,
     /// The members of `options`, and those that stand beside it.
     options: Vec<u8>,
     pub(super) ignored: IgnoredFields,
@@ -63,6 +68,7 @@ enum Input<'a> {
         messages: Option<Box<RawValue>>,
         has_system: bool,
         has_images: bool,
+        truncates: bool,
     },
 }
 
@@ -83,6 +89,9 @@ struct GenerateFields<'a> {
     system: Text<'a>,
     raw: Option<bool>,
     images: Option<Vec<String>>,
+    #[serde(default, borrow)]
+    context: Option<&'a RawValue>,
+    truncate: Option<bool>,
 }
 
 /// The `options` beside those of [`Sampling`](lineside_wire::Sampling).
@@ -116,11 +125,17 @@ impl<'a> Request<'a> {
         options.extend(
             read::<Object<'_, FIELDS_MAX>>(nested)?.0.into_iter().filter(|(_, value)| value.get() != "null"),
         );
-        let input = match form {
-            Form::Messages => chat_input(body)?,
+        let (input, context) = match form {
+            Form::Messages => (chat_input(body)?, None),
             Form::Prompt => generate_input(body)?,
         };
-        Ok(Self { common, input, options: serde_json::to_vec(&options).expect("it was JSON"), ignored })
+        Ok(Self {
+            common,
+            input,
+            context,
+            options: serde_json::to_vec(&options).expect("it was JSON"),
+            ignored,
+        })
     }
 
     /// Returns the prompt, or `None` if the request has none.
@@ -163,7 +178,10 @@ impl<'a> Request<'a> {
             reasoning_effort,
             separates_reasoning: matches!(self.prompt(model), Some(Prompt::Chat { .. })),
             may_drop_tools: true,
-            may_drop_messages: matches!(self.input, Some(Input::Chat { truncates: true, .. })),
+            may_drop_messages: matches!(
+                self.input,
+                Some(Input::Chat { truncates: true, .. } | Input::Generate { truncates: true, .. })
+            ),
             ..GenerationOptions::default()
         })
     }
@@ -210,30 +228,36 @@ fn chat_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
     Ok((!list.0.is_empty()).then_some(Input::Chat { messages, tools, truncates }))
 }
 
-fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
-    let GenerateFields { prompt, system, raw, images } = read(body)?;
+fn generate_input(body: &[u8]) -> Result<(Option<Input<'_>>, Option<Context>), Fault> {
+    let GenerateFields { prompt, system, raw, images, context, truncate } = read(body)?;
     let (prompt, images) = (prompt.unwrap_or_default(), images.unwrap_or_default());
-    let has_images = !images.is_empty();
+    let (has_images, is_raw) = (!images.is_empty(), raw == Some(true));
     if prompt.is_empty() && !has_images {
-        return Ok(None);
-    }
-    if raw == Some(true) && has_images {
-        return Err(invalid("images need the chat template: leave out `images` or `raw`"));
+        return Ok((None, None));
     }
     let system = system.filter(|system| !system.is_empty());
-    let has_system = system.is_some();
-    if raw == Some(true) && has_system {
+    let mut context = context.map(Context::decode).transpose()?.unwrap_or_default();
+    let continues = !context.turns.is_empty();
+    if is_raw && has_images {
+        return Err(invalid("images need the chat template: leave out `images` or `raw`"));
+    }
+    if is_raw && system.is_some() {
         return Err(invalid("system needs the chat template: leave out `system` or `raw`"));
     }
-    let messages = (raw != Some(true)).then(|| {
-        let system = system.map(|text| json!({"role": "system", "content": text}));
-        let mut user = json!({"role": "user", "content": prompt});
-        if has_images {
-            user["images"] = images.into();
-        }
-        raw_json(&system.into_iter().chain([user]).collect())
-    });
-    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages, has_system, has_images }))
+    if is_raw && continues {
+        return Err(invalid("context needs the chat template: leave out `context` or `raw`"));
+    }
+    context.system = system.map(Cow::into_owned).or(context.system);
+    context.turns.push((prompt.into_owned(), String::new()));
+    context.is_partial = has_images;
+    let input = Input::Generate {
+        prompt: raw_json(&json!(context.text())),
+        messages: (!is_raw).then(|| raw_json(&context.messages(images))),
+        has_system: context.system.is_some(),
+        has_images,
+        truncates: continues && truncate != Some(false),
+    };
+    Ok((Some(input), (!is_raw).then_some(context)))
 }
 
 /// Translates `format` into OpenAI's `response_format`.
@@ -242,9 +266,8 @@ fn response_format(format: &RawValue) -> Result<Box<RawValue>, Fault> {
         "\"\"" => Ok(raw_json(&json!({"type": "text"}))),
         "\"json\"" => Ok(raw_json(&json!({"type": "json_object"}))),
         schema if schema.starts_with('{') => {
-            // As it was written: the order of its properties is that of the response's.
-            let text = format!(r#"{{"type": "json_schema", "json_schema": {{"schema": {schema}}}}}"#);
-            RawValue::from_string(text).map_err(|error| invalid(format!("format: {error}")))
+            let schema = schema::closed(schema)?;
+            Ok(raw_json(&json!({"type": "json_schema", "json_schema": {"schema": schema}})))
         }
         _ => Err(invalid("format must be \"json\" or a JSON schema")),
     }
@@ -270,6 +293,25 @@ mod tests {
             Request::read(br#"{"model": "base", "prompt": "?", "system": "!"}"#, Form::Prompt).unwrap();
         let fault = request.options(&TextModel::default(), false).unwrap_err();
         assert!(fault.message.starts_with("system needs a chat template"), "{fault}");
+    }
+
+    #[test]
+    fn a_context_comes_before_the_prompt_with_or_without_a_chat_template() {
+        let earlier = Context { turns: vec![("a".to_owned(), "b".to_owned())], ..Context::default() };
+        let mut body = json!({"model": "talk", "prompt": "c", "context": earlier.encode()});
+        let text = body.to_string();
+        let request = Request::read(text.as_bytes(), Form::Prompt).unwrap();
+        let Some(Prompt::Text { prompt }) = request.prompt(&TextModel::default()) else { panic!("no text") };
+        assert_eq!(prompt.get(), r#""abc""#);
+        let chats = TextModel { chats: true, ..TextModel::default() };
+        let Some(Prompt::Chat { messages, .. }) = request.prompt(&chats) else { panic!("no chat") };
+        let message = |role: &str, text: &str| json!({"role": role, "content": text});
+        let expected = json!([message("user", "a"), message("assistant", "b"), message("user", "c")]);
+        assert_eq!(messages.get(), expected.to_string());
+
+        body["raw"] = true.into();
+        let fault = Request::read(body.to_string().as_bytes(), Form::Prompt).err().unwrap();
+        assert!(fault.message.starts_with("context needs"), "{fault}");
     }
 
     #[test]

@@ -26,6 +26,9 @@ pub struct Part<'a> {
     /// Of each token, if `logprobs` was set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     logprobs: Vec<Logprobs<'a>>,
+    /// In the last part of an answer to a prompt. Send it with the next prompt to continue the conversation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) context: Option<Vec<u32>>,
     /// Whether it is the last part.
     done: bool,
     #[serde(flatten)]
@@ -200,6 +203,7 @@ impl<'a> Part<'a> {
             response,
             thinking: thinking.filter(|_| form == Form::Prompt),
             logprobs: tokens.iter().filter_map(Logprobs::of).collect(),
+            context: None,
             done: end.is_some(),
             end,
         }

@@ -47,6 +47,8 @@ pub(super) fn schemas() -> Value {
                 "model": model(),
                 "prompt": text("The prompt."),
                 "system": text("The system prompt."),
+                "context": {"type": "array", "items": {"type": "integer"}, "description": "That of the last response, to continue its conversation."},
+                "truncate": {"type": "boolean", "default": true, "description": "Whether the oldest turns of `context` are dropped if the model's context is too short."},
                 "raw": {"type": "boolean", "description": "Whether to skip the chat template."},
                 "think": think,
                 "logprobs": logprobs,
