@@ -98,6 +98,17 @@ fn the_authority_speaks_for_nothing_public_and_for_no_member() {
     assert_eq!(diary.matches("web_certificate_refused").count(), 8, "{diary}");
 }
 
+/// Browsers may use such names. But a joining machine takes whoever has a certificate for a member's name for the CA host.
+#[test]
+fn the_authority_signs_no_name_under_internal() {
+    let plant = Plant::new();
+    let member = format!("member.{}.lineside.internal", plant.press.cluster());
+    for name in ["vision.internal", "vision.plant.internal", "VISION.INTERNAL", &member] {
+        let refused = plant.answer(&CertificateRequest::new(), &[name]).unwrap_err();
+        assert!(refused.to_string().contains("names under .internal are reserved"), "{name}: {refused}");
+    }
+}
+
 #[test]
 fn whoever_stole_the_key_of_the_authority_is_believed_for_no_public_name() {
     let plant = Plant::new();

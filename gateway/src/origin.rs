@@ -1,4 +1,4 @@
-//! Web pages that ask the gateway to work: which may. Pure.
+//! Web pages that ask the gateway to work: which may. Pure, except for one warning.
 //!
 //! A browser on the line's network sends what any page tells it to send, also to this gateway: forms, bodies of plain text
 //! and WebSockets need nobody's leave. It says where the page is from, in headers that no page can change; programs
@@ -13,7 +13,7 @@ mod pattern;
 
 use http::{HeaderMap, HeaderName, header, request::Parts, uri::Authority};
 use lineside_certs::WebName;
-use lineside_gateway_core::transport::headers::OptionalHeaders as _;
+use lineside_gateway_core::{telemetry::throttle::LogThrottle, transport::headers::OptionalHeaders as _};
 use lineside_wire::{Fault, FaultCode};
 
 pub use pattern::is_origin_pattern;
@@ -24,11 +24,11 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Checks where the page is from that sends this request; pages that `allowed` lists may send any.
 ///
 /// # Errors
-/// 403: the page may not.
-pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
+/// The page may not.
+pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), BlockCause> {
     let Some(origin) = head.headers.first(&header::ORIGIN) else {
         return match head.headers.first(&FETCH_SITE) {
-            Some(site) if site.as_bytes() == b"cross-site" => Err(refused("a page of another host")),
+            Some(site) if site.as_bytes() == b"cross-site" => Err(BlockCause::OtherHost),
             _ => Ok(()),
         };
     };
@@ -39,23 +39,54 @@ pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
     let Some((scheme, page)) =
         origin.split_once("://").and_then(|(scheme, rest)| Some((scheme, host(rest)?)))
     else {
-        return Err(refused("a page of unknown origin"));
+        return Err(BlockCause::UnknownOrigin);
     };
     if own(head).is_none_or(|own| own != page) {
-        return Err(refused("a page of another host"));
+        return Err(BlockCause::OtherHost);
     }
-    if scheme == "https" || is_of_the_network(&page) {
-        Ok(())
-    } else {
-        Err(refused("a page whose host name could be used for DNS rebinding"))
-    }
+    if scheme == "https" || is_of_the_network(&page) { Ok(()) } else { Err(BlockCause::Rebinding) }
 }
 
-fn refused(what: &str) -> Fault {
-    let text = format!(
-        "{what} may not send this request: if you trust it, list its Origin in gateway.allowed_origins"
-    );
-    Fault::new(FaultCode::PermissionDenied, text)
+/// Why a page may not send a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BlockCause {
+    UnknownOrigin,
+    OtherHost,
+    Rebinding,
+}
+
+impl BlockCause {
+    /// Returns the 403, and logs it: a browser hides the response to a WebSocket request.
+    #[cold]
+    pub(crate) fn report(self, head: &Parts, now_ms: u64) -> Fault {
+        static LOGGED: [LogThrottle; 3] = [const { LogThrottle::unused() }; 3];
+        let message = self.message(head);
+        if LOGGED[self as usize].allows(now_ms) {
+            tracing::warn!(reason = message.as_str(), "a web page was blocked");
+        }
+        Fault::new(FaultCode::PermissionDenied, message)
+    }
+
+    /// The web UI tells the causes apart by the words `allowed_origins` and `DNS rebinding`.
+    fn message(self, head: &Parts) -> String {
+        let (page, otherwise) = match self {
+            Self::UnknownOrigin => ("a page of unknown origin", ""),
+            Self::OtherHost => (
+                "a page of another host",
+                ". If it is this gateway's web UI, a proxy has replaced the Host header. For nginx, add: \
+                 proxy_set_header Host $http_host;",
+            ),
+            Self::Rebinding => ("a page whose host name could be used for DNS rebinding", ". Or use HTTPS"),
+        };
+        // Anybody can send this header, so it is quoted only if it is the entry for one origin.
+        let origin = head.headers.first(&header::ORIGIN).and_then(|origin| origin.to_str().ok());
+        let entry =
+            origin.filter(|text| text.contains("://") && !text.contains('*') && is_origin_pattern(text));
+        let line = entry.map(|entry| format!(" = ['{entry}']")).unwrap_or_default();
+        format!(
+            "{page} may not send this request: if you trust it, list its Origin in gateway.allowed_origins{line}{otherwise}"
+        )
+    }
 }
 
 /// The host that a request is for: HTTP/2 says it in the URI.
@@ -78,6 +109,8 @@ fn is_of_the_network(host: &str) -> bool {
     !host.contains('.')
         || host.parse::<std::net::IpAddr>().is_ok()
         || host.ends_with(".localhost")
+        // Reserved for private use. It is no `WebName`, because the CA must not sign the names of members for HTTPS.
+        || host.ends_with(".internal")
         || host.parse::<WebName>().is_ok()
 }
 
@@ -92,7 +125,7 @@ mod tests {
         }
         let head = request.body(()).expect("a request").into_parts().0;
         let allowed: Vec<_> = allowed.iter().map(|host| (*host).to_owned()).collect();
-        check(&head, &allowed).err().map(|fault| fault.message)
+        check(&head, &allowed).err().map(|cause| cause.message(&head))
     }
 
     fn from(origin: &str, host: &str) -> Option<String> {
@@ -139,13 +172,36 @@ mod tests {
     }
 
     #[test]
+    fn a_rejection_has_the_line_to_add_unless_the_origin_is_no_single_entry() {
+        let rebinding = from("http://press.example.com:8080", "press.example.com:8080").unwrap();
+        assert!(
+            rebinding.contains("gateway.allowed_origins = ['http://press.example.com:8080']"),
+            "{rebinding}"
+        );
+        let proxied = from("https://press.example.com", "10.0.0.7:8080").unwrap();
+        assert!(proxied.ends_with("proxy_set_header Host $http_host;"), "{proxied}");
+        for origin in ["*", "https://*", "null", "http://a'] b", &format!("http://{}", "a".repeat(400))] {
+            assert!(!from(origin, "press").unwrap().contains('['), "{origin}");
+        }
+    }
+
+    #[test]
     fn a_name_that_anybody_could_make_lead_here_is_taken_with_https_or_when_it_is_allowed() {
         let words_of = |origin: &str, host: &str| from(origin, host).unwrap_or_default();
-        for host in ["evil.example:8080", "localhost.evil.example:8080", "local.", "10.0.0.7.evil.example"] {
+        for host in [
+            "evil.example:8080",
+            "localhost.evil.example:8080",
+            "local.",
+            "10.0.0.7.evil.example",
+            "a.internal.example",
+            "a.notinternal",
+        ] {
             let words = words_of(&format!("http://{host}"), host);
             assert_eq!(words.starts_with("a page whose host name"), host != "local.", "{host}: {words}");
         }
-        for host in ["press.plant.lan", "press.home.arpa", "a.localhost", "press.corp"] {
+        for host in
+            ["press.plant.lan", "press.home.arpa", "a.localhost", "press.corp", "press.plant.internal"]
+        {
             assert_eq!(from(&format!("http://{host}:8080"), host), None, "{host}");
         }
         assert_eq!(from("https://press.example.com", "press.example.com"), None);

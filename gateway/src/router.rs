@@ -216,7 +216,8 @@ impl<'a> Exchange<'a> {
         }
         let config = shared.config();
         if operation.verb.acts() {
-            origin::check(head, &config.allowed_origins)?;
+            origin::check(head, &config.allowed_origins)
+                .map_err(|cause| cause.report(head, shared.now_ms()))?;
         }
         let (caller, job_timeout) = match self.source {
             Source::Job { caller, timeout } => (caller.clone().with_headers(&head.headers), Some(timeout)),
@@ -419,7 +420,7 @@ async fn handle(
             let service = shard.record_service(ctx.caller);
             records::answer(&mut ctx, service, action).await
         }
-        Endpoint::OpenApi => Ok(openapi::document()),
+        Endpoint::OpenApi => openapi::document(&ctx),
         Endpoint::Docs => Ok(openapi::page()),
         Endpoint::Page => web_ui::file(ctx.head),
         Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {

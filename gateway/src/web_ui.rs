@@ -153,6 +153,11 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
     let (at, (_, media, contents)) = found.ok_or_else(|| {
         Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the web UI has no file of this name; open /")
     })?;
+    // The page's URLs are relative, so that they work under a proxy's path prefix, and only from the root.
+    if at == 0 && name.is_some() {
+        let headers = vec![(header::LOCATION, HeaderValue::from_static("../"))];
+        return Ok(HttpResponse { headers, ..HttpResponse::text(StatusCode::FOUND, "", Bytes::new()) });
+    }
     let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {
         0 => {
             let head = modules() + UNOPTIMISED;
@@ -195,7 +200,7 @@ fn modules() -> String {
         .iter()
         .filter(|(name, media, _)| *media == SCRIPT && !TRANSLATIONS.contains(name))
         .map(|(name, ..)| name);
-    names.map(|name| format!("<link rel=\"modulepreload\" href=\"/page/{name}\">\n")).collect()
+    names.map(|name| format!("<link rel=\"modulepreload\" href=\"page/{name}\">\n")).collect()
 }
 
 #[cfg(test)]
@@ -233,7 +238,7 @@ mod tests {
         let page = std::str::from_utf8(&PACKED[0].get().expect("it was asked for").plain).expect("a text");
         for (name, media, contents) in FILES {
             let text = std::str::from_utf8(contents).expect("a text");
-            let is_named = page.contains(&format!("/page/{name}\""));
+            let is_named = page.contains(&format!("\"page/{name}\""));
             assert!(media != SCRIPT || is_named != TRANSLATIONS.contains(&name), "{name}");
             assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
         }
@@ -251,6 +256,7 @@ mod tests {
             let again = get("/page/main.js", &[(header::IF_NONE_MATCH, &known)]).expect("an answer");
             assert_eq!(again.status, StatusCode::NOT_MODIFIED, "{known}");
         }
+        assert_eq!(get("/page/index.html", &[]).expect("a redirect").status, StatusCode::FOUND);
         let other = get("/page/main.js", &[(header::IF_NONE_MATCH, "\"other\"")]).expect("a file");
         assert_eq!(other.status, StatusCode::OK);
         assert_eq!(

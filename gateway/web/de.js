@@ -49,6 +49,12 @@ export default {
   connecting: "Verbindung zum Gateway wird aufgebaut",
   gatewayLost: (time) => `Dieses Gateway antwortet seit ${time} nicht`,
   gatewayLostWhy: "Angezeigt wird der Stand von da an. Sobald das Gateway wieder da ist, geht es automatisch weiter.",
+  blocked: { name: "Das Gateway sperrt den Hostnamen dieser Seite", host: "Ein Proxy ändert den Host-Header dieser Seite", socket: "Ein Proxy blockiert den WebSocket dieser Seite" },
+  blockedWhy: {
+    name: "Ohne HTTPS könnte ein öffentlicher Name für DNS-Rebinding missbraucht werden. Verwenden Sie HTTPS, oder ergänzen Sie die Einstellungen des Gateways:",
+    host: "Das Gateway hält sie deshalb für eine fremde Seite. Ergänzen Sie bei nginx diese Zeile:",
+    socket: "Andere Anfragen beantwortet das Gateway. Ergänzen Sie bei nginx diese Zeilen:",
+  },
   summary: (machines, models, rate) =>
     `${machines === undefined ? "" : `${count(machines, "Maschine", "Maschinen")}, `}${count(models, "Modell", "Modelle")}, ${rate} Anfragen pro Sekunde`,
   more: (n) => `und ${n} weitere`,

@@ -55,6 +55,12 @@ const en = {
   /** @param {string} time */
   gatewayLost: (time) => `This gateway has not responded since ${time}`,
   gatewayLostWhy: "This is the last known state. The web UI reconnects automatically.",
+  blocked: { name: "The gateway blocks this page's host name", host: "A proxy changes this page's Host header", socket: "A proxy blocks this page's WebSocket" },
+  blockedWhy: {
+    name: "Over plain HTTP, a public name could be used for DNS rebinding. Use HTTPS, or add this to the gateway's settings:",
+    host: "The gateway therefore takes it for a page of another site. For nginx, add this line:",
+    socket: "The gateway responds to other requests. For nginx, add these lines:",
+  },
   /** @param {number | undefined} machines @param {number} models @param {string} rate */
   summary: (machines, models, rate) =>
     `${machines === undefined ? "" : `${count(machines, "machine", "machines")}, `}${count(models, "model", "models")}, ${rate} requests per second`,

@@ -45,7 +45,13 @@ export class Refused extends Error {
   }
 }
 
-const KEY = "lineside.key";
+/** The path under which a proxy serves the gateway, or nothing. Stored names have it too: one host may serve two clusters. */
+export const PREFIX = location.pathname.replace(/\/+$/, "");
+
+/** What precedes the gateway's paths. */
+export const ROOT = location.origin + PREFIX;
+
+const KEY = `lineside${PREFIX}.key`;
 
 /** Pauses before the next try to connect, in milliseconds. */
 const RETRY = [200, 500, 1000, 2000, 4000];
@@ -75,6 +81,8 @@ export const link = {
   /** Since when it is not, in milliseconds. */
   lost: 0,
   needsKey: false,
+  /** What keeps the page from a gateway that responds. @type {"" | "name" | "host" | "socket"} */
+  blocked: "",
   /** Tries to connect since it was open last. */
   tries: 0,
   /** How often it was opened: answers of an earlier connection may be those of another gateway. */
@@ -91,6 +99,8 @@ let calls = 0;
 let retry = 0;
 /** When something came last. */
 let heardAt = 0;
+/** Whether the origin check has passed since the last WebSocket opened. */
+let isOriginAllowed = false;
 
 /** Calls back after all news. @param {() => void} listener */
 export function onNews(listener) {
@@ -133,7 +143,7 @@ function hangUp() {
 
 export function connect() {
   hangUp();
-  const address = location.origin.replace(/^http/, "ws") + "/rpc/ws";
+  const address = ROOT.replace(/^http/, "ws") + "/rpc/ws";
   // A browser lets a page set no headers here, so the key is the name of a protocol.
   const protocols = ["jsonrpc-2.0", ...(key() ? ["lineside-key." + key()] : [])];
   const own = new WebSocket(address, protocols);
@@ -148,6 +158,8 @@ export function connect() {
 function begin() {
   const own = socket;
   link.isOpen = true;
+  link.blocked = "";
+  isOriginAllowed = false;
   // Without news there is nothing to see: `again` finds out whether the key is still good.
   call("gateway.watch").catch(() => own === socket && lose());
 }
@@ -169,12 +181,17 @@ export function watch() {
 /** A browser does not say why it got no WebSocket: a request does. */
 async function again() {
   try {
-    const answer = await fetch("/v2", { headers: keyHeader(key()), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
+    // Only a POST meets the origin check. It comes second, or each visit without a key would be among the recent errors.
+    const isPost = link.tries > 1;
+    const request = isPost ? { method: "POST", body: '{"jsonrpc":"2.0","id":0,"method":"health"}' } : {};
+    const answer = await fetch(ROOT + (isPost ? "/rpc" : "/v2"), { ...request, headers: keyHeader(key()), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
+    const text = await answer.text();
     // Somebody has logged in meanwhile.
     if (socket) return;
+    if (isPost) diagnose(answer.status, text);
     if (answer.status === 401) {
       // The key is over, and the gateway may need none.
-      if (key() && (await fetch("/v2", { cache: "no-store" })).ok) {
+      if (key() && (await fetch(`${ROOT}/v2`, { cache: "no-store" })).ok) {
         sessionStorage.removeItem(KEY);
         return location.reload();
       }
@@ -184,8 +201,17 @@ async function again() {
     }
   } catch {
     // The gateway is not there: try on.
+    diagnose(0, "");
   }
   connect();
+}
+
+/** Finds out from the response to a POST what blocks the WebSocket. @param {number} status @param {string} text */
+function diagnose(status, text) {
+  if (status === 403 && text.includes("allowed_origins")) link.blocked = text.includes("DNS rebinding") ? "name" : "host";
+  // A gateway may just have restarted, so a WebSocket must fail between two good responses.
+  else link.blocked = status === 200 && isOriginAllowed ? "socket" : "";
+  isOriginAllowed = status === 200;
 }
 
 /** @param {any} message */
@@ -243,7 +269,7 @@ const keyHeader = (apiKey) => (apiKey ? { "X-Api-Key": apiKey } : {});
  * @param {string} path @param {RequestInit & {headers?: Record<string, string>}} [options] @returns {Promise<Response>}
  */
 export async function ask(path, options = {}, apiKey = key()) {
-  const answer = await fetch(path, { ...options, headers: { ...options.headers, ...keyHeader(apiKey) }, cache: "no-store" });
+  const answer = await fetch(ROOT + path, { ...options, headers: { ...options.headers, ...keyHeader(apiKey) }, cache: "no-store" });
   if (answer.ok) return answer;
   const text = await answer.text();
   let body;

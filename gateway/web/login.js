@@ -3,6 +3,7 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
+import { forgetDrafts } from "./setup-draft.js";
 import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
 import { t } from "./words.js";
@@ -78,7 +79,7 @@ async function logOut() {
   await Promise.race([call("auth.logout").catch(() => {}), new Promise((resolve) => setTimeout(resolve, LOGOUT_TIMEOUT))]);
   tellTabs({ ended: key() });
   // The drafts of stations name cameras and PLCs.
-  localStorage.clear();
+  forgetDrafts();
   logIn("");
   location.reload();
 }

@@ -120,7 +120,7 @@ function footer() {
   return [
     own && h("span", null, `${own.name}, Lineside ${own.member?.software ?? ""}`),
     document.querySelector("meta[name=unoptimised]") && h("span", null, t.unoptimised),
-    h("a", { href: "/docs" }, t.reference),
+    h("a", { href: "docs" }, t.reference),
   ];
 }
 

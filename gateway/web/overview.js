@@ -45,12 +45,20 @@ const RANKS = { bad: 0, warn: 1, good: 2, idle: 3 };
  *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean}} Subject
  */
 
+/** The lines that unblock the page: in the gateway's settings, or in those of nginx. */
+const UNBLOCKS = {
+  name: `[gateway]\nallowed_origins = ["${location.origin}"]`,
+  host: "proxy_set_header Host $http_host;",
+  socket: "proxy_http_version 1.1;\nproxy_set_header Upgrade $http_upgrade;\nproxy_set_header Connection upgrade;",
+};
+
 /** The load that an alarm's button has started. @type {{model?: string, isBusy?: boolean, error?: unknown}} */
 let loading = {};
 
 /** What somebody has to know. @returns {import("./health.js").Finding[]} */
 export function troubles() {
   if (link.needsKey) return [{ level: "warn", what: key() ? t.keyRefused : t.needsKey }];
+  if (link.blocked) return [{ level: "bad", what: t.blocked[link.blocked], why: t.blockedWhy[link.blocked], command: UNBLOCKS[link.blocked] }];
   if (link.lost) return [{ level: "bad", what: t.gatewayLost(words.exact(link.lost)), why: t.gatewayLostWhy }];
   return findings(news, words, now());
 }

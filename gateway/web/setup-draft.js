@@ -1,7 +1,7 @@
 /** The settings that an engineer is working on, and their fields. The browser keeps them, but no password. */
 
 import { h } from "./dom.js";
-import { call, changed, news } from "./live.js";
+import { PREFIX, call, changed, news } from "./live.js";
 import { resource } from "./resource.js";
 import { t } from "./words.js";
 
@@ -14,7 +14,12 @@ import { t } from "./words.js";
  *   isBusy?: boolean, error?: unknown, warnings?: string[]}} Draft
  */
 
-const STORAGE = "lineside.station.";
+const STORAGE = `lineside${PREFIX}.station.`;
+
+/** Removes all drafts, and nothing that another application on this host has stored. */
+export function forgetDrafts() {
+  for (const name of Object.keys(localStorage)) if (name.startsWith(STORAGE)) localStorage.removeItem(name);
+}
 
 /** @type {Draft | undefined} */
 let draft;

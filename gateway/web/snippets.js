@@ -1,7 +1,7 @@
 /** The same request from programs: each runs as it stands. */
 
 import { h } from "./dom.js";
-import { changed, key } from "./live.js";
+import { ROOT, changed, key } from "./live.js";
 import { quoted } from "./health.js";
 import { command } from "./widgets.js";
 import { DOCUMENTS, QUERY, TEXT, exampleRow, routeOf, specOf } from "./tasks.js";
@@ -14,7 +14,7 @@ let language = LANGUAGES[0];
 /** @param {import("./live.js").Model} model */
 export function snippets(model) {
   const example = requestOf(model);
-  if (!example.json && !example.file && !example.zeros) return [h("a", { href: "/docs" }, t.reference)];
+  if (!example.json && !example.file && !example.zeros) return [h("a", { href: "docs" }, t.reference)];
   return [
     h(
       "div",
@@ -87,7 +87,7 @@ function sample(tensor) {
 
 /** @param {string} language @param {Example} example */
 function written(language, { path, json, file, zeros }) {
-  const url = location.origin + path;
+  const url = ROOT + path;
   const needsKey = Boolean(key());
   const raw = "Inference-Header-Content-Length";
   if (language === "curl") {

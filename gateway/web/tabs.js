@@ -1,9 +1,11 @@
 /** Passes the login between the tabs of one gateway. The key is in no storage that outlives them. */
 
+import { PREFIX } from "./live.js";
+
 /** How long a new tab waits for another one's key, in milliseconds. */
 const PATIENCE = 150;
 
-const channel = new window.BroadcastChannel("lineside.login");
+const channel = new window.BroadcastChannel(`lineside${PREFIX}.login`);
 
 /**
  * Answers other tabs from now on. Resolves once this tab has asked them for a key that it lacks.

@@ -2,7 +2,7 @@
 
 import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
-import { Refused, call, changed, key, news } from "./live.js";
+import { ROOT, Refused, call, changed, key, news } from "./live.js";
 import { stepsOf } from "./tasks.js";
 import { dropArea, focus, formData, state, trouble } from "./widgets.js";
 import { size, t } from "./words.js";
@@ -82,7 +82,7 @@ function send(name, files) {
   // Unlike `fetch`, it reports how much was sent.
   const request = new XMLHttpRequest();
   const query = files.slice(0, own.settingsOnly ? undefined : -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).join("&");
-  request.open("PUT", `/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`);
+  request.open("PUT", `${ROOT}/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`);
   if (key()) request.setRequestHeader("X-Api-Key", key());
   request.responseType = "json";
   request.upload.onprogress = ({ loaded, total }) => {

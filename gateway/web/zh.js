@@ -46,6 +46,12 @@ export default {
   connecting: "正在连接网关",
   gatewayLost: (time) => `此网关自 ${time} 起无响应`,
   gatewayLostWhy: "显示的是当时的状态。网关恢复后，本页会自动继续。",
+  blocked: { name: "网关拦截了本页的主机名", host: "代理更改了本页的 Host 头", socket: "代理阻断了本页的 WebSocket" },
+  blockedWhy: {
+    name: "通过普通 HTTP 访问时，公共域名可能被用于 DNS 重绑定。请使用 HTTPS，或在网关设置中添加以下内容：",
+    host: "网关因此将本页视为其他站点的页面。如使用 nginx，请添加此行：",
+    socket: "网关能响应其他请求。如使用 nginx，请添加以下几行：",
+  },
   summary: (machines, models, rate) => `${machines === undefined ? "" : `${machines} 台机器，`}${models} 个模型，每秒 ${rate} 个请求`,
   more: (n) => `还有 ${n} 项`,
   memberSilent: (name, time) => `${name} 自 ${time} 起无响应`,

@@ -3,4 +3,5 @@
 pub mod metrics;
 pub mod observe;
 pub mod recent;
+pub mod throttle;
 pub mod trace;

@@ -1,5 +1,6 @@
 //! HTTP below the protocols: TLS, headers, bodies and responses.
 
+pub mod base_url;
 pub mod body;
 pub mod compression;
 pub mod explain;

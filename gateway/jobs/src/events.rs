@@ -97,6 +97,7 @@ impl Follower {
         if revision == self.revision && !self.is_over {
             return Some(": it has not changed\n\n".to_owned());
         }
+        let text = self.service.base.in_json(text.as_bytes()).unwrap_or(text);
         let event = format!("id: {revision}\nevent: prediction\ndata: {text}\n\n");
         self.revision = revision;
         Some(event)

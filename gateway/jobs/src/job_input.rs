@@ -258,7 +258,7 @@ pub(crate) fn part_in(object: &[u8]) -> Result<Option<String>, Fault> {
 /// The image that a request names as a file: Replicate's client hands in files before.
 pub(crate) async fn uploaded(service: &JobService, create: &Create) -> Result<Option<Bytes>, Rejection> {
     let said = create.input.as_deref().and_then(said_image);
-    let id = said.as_deref().and_then(|image| image.strip_prefix("/v1/files/"));
+    let id = said.as_deref().and_then(|image| service.base.strip(image).strip_prefix("/v1/files/"));
     match id {
         Some(id) => files::read(service, "input.image", id).await.map(Some),
         None => Ok(None),

@@ -6,7 +6,7 @@ use lineside_gateway_core::{
     endpoints::{JobAction, Target},
     errors::Rejection,
     request_context::RequestContext,
-    transport::response::HttpResponse,
+    transport::{base_url::BaseUrl, response::HttpResponse},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -39,7 +39,11 @@ pub fn answer<'a>(
     target: Option<&'a Target<'_>>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        match (JobRequest::of_url(action, &ctx.head.uri)?, action) {
+        let base = BaseUrl::of(&ctx.head.headers)?;
+        let service = service.under(base.clone());
+        let request = JobRequest::of_url(action, &ctx.head.uri)?;
+        let is_content = matches!(request, Some(JobRequest::Output(_) | JobRequest::FileContent(..)));
+        let response = match (request, action) {
             // A client gets streams. The chunks that they are made of travel between gateways.
             (Some(JobRequest::Changes(_)), _) => feed::answer(service, events::last_seen(&ctx.head.headers)),
             (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
@@ -57,6 +61,11 @@ pub fn answer<'a>(
                 let key = service.local()?.secret.of(service.caller.owner());
                 Ok(HttpResponse::json(StatusCode::OK, &Secret { key }))
             }
+        }?;
+        // Outputs and files are returned byte for byte. With 202, the job's document stands in for its output.
+        if is_content && response.status != StatusCode::ACCEPTED {
+            return Ok(response);
         }
+        Ok(base.in_response(response, &ctx.shared().bodies)?)
     })
 }

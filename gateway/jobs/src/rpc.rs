@@ -91,7 +91,8 @@ impl JobCall {
             if !status.is_success() {
                 return Err(fault(status, &response));
             }
-            serde_json::from_slice(&response.body)
+            let prefixed = service.base.in_json(&response.body);
+            serde_json::from_slice(prefixed.as_ref().map_or(&response.body[..], String::as_bytes))
                 .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
         })
     }

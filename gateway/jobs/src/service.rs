@@ -18,7 +18,7 @@ use lineside_gateway_core::{
     cluster::Cluster,
     errors::Rejection,
     gateway::{Gateway, shared::Shared},
-    transport::response::HttpResponse,
+    transport::{base_url::BaseUrl, response::HttpResponse},
 };
 use lineside_jobs::{Job, JobId, Owner, Page, Position, Status};
 use lineside_wire::NodeId;
@@ -45,6 +45,8 @@ pub struct JobService {
     pub(super) caller: Caller,
     /// Whether another gateway asks. It gets what is kept here and nothing else, so no request goes round in a circle.
     pub(super) is_forwarded: bool,
+    /// Where the caller reaches this gateway. It is applied last, when a document leaves for the caller.
+    pub(super) base: BaseUrl,
 }
 
 impl JobService {
@@ -55,7 +57,14 @@ impl JobService {
             jobs: jobs.cloned(),
             caller: caller.clone(),
             is_forwarded: false,
+            base: BaseUrl::default(),
         }
+    }
+
+    /// Returns the service for a caller behind a proxy's path prefix.
+    #[must_use]
+    pub fn under(self, base: BaseUrl) -> Self {
+        Self { base, ..self }
     }
 
     /// Answers a request here, or has the gateway answer that keeps the job.

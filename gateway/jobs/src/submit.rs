@@ -11,7 +11,7 @@ use lineside_gateway_core::{
     inference::{IgnoredFields, check_fields},
     json::encoding,
     request_context::RequestContext,
-    transport::{headers, response::HttpResponse},
+    transport::{base_url::BaseUrl, headers, response::HttpResponse},
     worker_pool,
 };
 use lineside_jobs::{Job, NewJob, Request, Status, UnixMs, Webhook};
@@ -64,6 +64,7 @@ impl AsyncRequest {
     ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
         Box::pin(async move {
             let Self { jobs, endpoint, wait } = self;
+            let base = BaseUrl::of(&ctx.head.headers)?;
             let headers = JobHeaders::of(&ctx.head.headers)?;
             let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
             let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
@@ -98,9 +99,9 @@ impl AsyncRequest {
             {
                 let mut answer = service::as_it_was(ctx.shared(), answer)?;
                 answer.headers.extend([APPLIED, location(&job)]);
-                return Ok(answer);
+                return Ok(base.in_location(answer));
             }
-            Ok(receipt(&job))
+            Ok(base.in_response(receipt(&job), &ctx.shared().bodies)?)
         })
     }
 }

@@ -31,6 +31,7 @@ use hyper_util::rt::TokioIo;
 use lineside_gateway_core::{
     errors::Rejection,
     request_context::RequestContext,
+    telemetry::throttle::LogThrottle,
     transport::{
         body::{Pieces, Reservation},
         headers,
@@ -62,6 +63,11 @@ pub(crate) type Outbox = mpsc::Sender<Out>;
 /// # Errors
 /// The request asks for no WebSocket, or may not have one.
 pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    static LOGGED: LogThrottle = LogThrottle::unused();
+    if handshake::has_lost_upgrade(&ctx.head.headers) && LOGGED.allows(ctx.shared().now_ms()) {
+        let (proxy, reason) = (ctx.origin.address, handshake::LOST_UPGRADE);
+        tracing::warn!(%proxy, reason, "a proxy blocks WebSockets, which the web UI needs");
+    }
     let headers = match handshake::accept(ctx.head) {
         Ok(headers) => headers,
         Err(Declined { rejection, headers }) if headers.is_empty() => return Err(*rejection),

@@ -14,15 +14,20 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use lineside_gateway_core::transport::response::HttpResponse;
+use lineside_gateway_core::{
+    errors::Rejection,
+    request_context::RequestContext,
+    transport::{base_url::BaseUrl, response::HttpResponse},
+};
 
 /// `GET /openapi.json`.
-pub(crate) fn document() -> HttpResponse {
+pub(crate) fn document(ctx: &RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
     let json = DOCUMENT.get_or_init(|| {
         serde_json::to_vec_pretty(&document::document()).expect("the document is JSON").into()
     });
-    fresh(HttpResponse::text(StatusCode::OK, "application/json", json.clone()), [])
+    let response = fresh(HttpResponse::text(StatusCode::OK, "application/json", json.clone()), []);
+    Ok(BaseUrl::of(&ctx.head.headers)?.in_response(response, &ctx.shared().bodies)?)
 }
 
 /// `GET /docs`: one page that needs nothing from elsewhere.

@@ -136,7 +136,9 @@ impl Feed {
         loop {
             if let Some((member, change)) = self.news.pop_front() {
                 self.places.insert(member, change.place);
-                return Some(News { job: change.job, cursor: self.cursor() });
+                let prefixed = self.service.base.in_json(change.job.get().as_bytes());
+                let job = prefixed.and_then(|job| RawValue::from_string(job).ok()).unwrap_or(change.job);
+                return Some(News { job, cursor: self.cursor() });
             }
             self.ask();
             let Some((member, answered)) = self.answers.next().await else {

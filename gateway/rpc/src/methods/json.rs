@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use lineside_gateway_api::oip::{self, InferRequest};
 use lineside_gateway_core::{
     admission::{auth::Caller, limit::Cost},
@@ -23,7 +23,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     request_log::LoggedRequest,
     telemetry::recent::RequestOutcome,
-    transport::{body::Reservation, headers, response::HttpResponse},
+    transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse},
     worker_pool,
 };
 use lineside_wire::{CallContext, Fault, FaultCode};
@@ -66,6 +66,7 @@ pub fn answer<'a>(
         context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
         (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
         context.affinity = headers::affinity(&ctx.head.headers)?;
+        context.headers = Some(&ctx.head.headers);
         // The request has paid for its first call at the gateway, and has that one's place.
         context.paid = AtomicBool::new(true);
         let retry_after = || shard.shared.limits.retry_after(caller);
@@ -103,6 +104,8 @@ pub(crate) struct RpcContext<'a> {
     pub traceparent: Option<String>,
     /// The key that draws its inferences to one node, where the head names one.
     pub affinity: Option<String>,
+    /// The request's headers, which are read only for a result with URLs.
+    pub headers: Option<&'a HeaderMap>,
     /// Whether the next call is charged already, and has its place.
     pub(crate) paid: AtomicBool,
     /// Where the parts of a streamed result go; `None` where there are none.
@@ -137,6 +140,7 @@ impl<'a> RpcContext<'a> {
             timeout: None,
             traceparent: None,
             affinity: None,
+            headers: None,
             paid: AtomicBool::new(false),
             items: None,
             left: Mutex::new(left),
@@ -144,6 +148,11 @@ impl<'a> RpcContext<'a> {
             ignored: Mutex::default(),
             room: Mutex::default(),
         }
+    }
+
+    /// Returns where the caller reaches this gateway.
+    pub(crate) fn base(&self) -> Result<BaseUrl, Fault> {
+        self.headers.map_or_else(|| Ok(BaseUrl::default()), BaseUrl::of)
     }
 
     pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
@@ -226,6 +235,7 @@ impl RpcContext<'_> {
             }
             RpcCall::Jobs(request) => {
                 let service = self.shard.job_service(&self.caller.clone().local_only(call.is_local_only));
+                let service = service.under(self.base()?);
                 RpcResult::Jobs(request.call(&service).await?)
             }
             RpcCall::Ready(given) => *given,
@@ -245,7 +255,10 @@ impl RpcContext<'_> {
                 return self.end_logged(logged, outcome);
             }
             RpcCall::Discover => {
-                return self.held(discover::document().to_owned(), shared.bodies.reserve(0)?);
+                let document = discover::document();
+                let document =
+                    self.base()?.in_json(document.as_bytes()).unwrap_or_else(|| document.to_owned());
+                return self.held(document, shared.bodies.reserve(0)?);
             }
             // A WebSocket serves it before it comes here, and POST does not have it.
             RpcCall::Watch => return Err(table::unserved(row)),

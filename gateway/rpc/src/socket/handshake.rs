@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, requ
 use lineside_gateway_core::{
     admission::egress::Egress,
     errors::Rejection,
-    transport::{headers::API_KEY, proxies::FORWARDED_FOR},
+    transport::{base_url::BaseUrl, headers::API_KEY, proxies::FORWARDED_FOR},
 };
 
 /// The one version of the protocol that there is.
@@ -21,12 +21,24 @@ const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Bytes of the client's key.
 const KEY_BYTES: usize = 16;
 
+/// What to do about a request for which [`has_lost_upgrade`] holds.
+pub(super) const LOST_UPGRADE: &str = "a proxy removed the Upgrade header of this WebSocket request. For nginx, add: \
+    proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection upgrade;";
+
+/// Whether a WebSocket client sent this through a proxy that forwards no hop-by-hop headers.
+pub(super) fn has_lost_upgrade(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::SEC_WEBSOCKET_KEY) && !headers.contains_key(header::UPGRADE)
+}
+
 /// The headers of the answer to a request that asks for a WebSocket rightly.
 ///
 /// # Errors
 /// It does not; with the headers that say what is served here.
 pub(super) fn accept(head: &Parts) -> Result<Vec<(HeaderName, HeaderValue)>, Declined> {
     let headers = &head.headers;
+    if has_lost_upgrade(headers) {
+        return Err(Declined::upgrade(LOST_UPGRADE));
+    }
     if head.version != Version::HTTP_11 {
         return Err(Rejection::bad_request("a WebSocket begins with a request of HTTP/1.1").into());
     }
@@ -61,6 +73,7 @@ pub(super) fn shown(headers: &HeaderMap) -> HeaderMap {
     };
     [API_KEY, header::AUTHORIZATION, header::SEC_WEBSOCKET_PROTOCOL, FORWARDED_FOR]
         .into_iter()
+        .chain(BaseUrl::HEADERS)
         .flat_map(copy)
         .chain(Egress::of(headers).headers())
         .collect()

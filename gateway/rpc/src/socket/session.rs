@@ -60,7 +60,7 @@ pub(super) struct SocketClient {
     /// The `X-Request-Id` of that request.
     pub(super) id: String,
     pub(super) origin: Origin,
-    /// The headers that say who calls.
+    /// The headers that say who calls, and through which proxy.
     pub(super) shown: HeaderMap,
     /// The time for each call, where the request's head names one.
     pub(super) timeout: Option<Duration>,
@@ -118,6 +118,7 @@ impl Session {
         let entries = document.entries().len();
         let caller = if entries > 1 { caller.in_batch(0) } else { caller };
         let mut context = RpcContext::new(shard, &caller, Wire::Socket, Instant::now(), entries);
+        context.headers = Some(&self.asking.shown);
         (context.timeout, context.traceparent, context.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
         context.id.clone_from(&self.asking.id);
@@ -215,7 +216,8 @@ impl Session {
         let subject = match row.method {
             Method::JobsSubscribe => {
                 let Behind { cursor } = methods::json::params(call.params)?;
-                Subject::Jobs(Box::new(Feed::new(shard.job_service(caller), &cursor)?))
+                let service = shard.job_service(caller).under(context.base()?);
+                Subject::Jobs(Box::new(Feed::new(service, &cursor)?))
             }
             Method::GatewayWatch => Subject::Page(shard.services.feed.subscribe()),
             _ => Subject::Members(shard.cluster.changes().ok_or_else(|| {
