@@ -4,7 +4,8 @@ import json
 import shutil
 import ssl
 
-from harness import Cluster, fetch, free_port
+from harness import Cluster, Member, fetch, free_port
+from harness.plant import PLANT_SETTINGS, Endpoint
 
 NAMES = ["press", "weld", "paint"]
 SERVED = ["add", "color", "embed", "echo", "echo-bf16", "mlp", "accumulate", "talk"]
@@ -35,8 +36,14 @@ def entry(key, value):
     return bytes([0x72, len(content)]) + content
 
 
+class ScriptedMember(Member):
+    endpoint: Endpoint
+
+
 class CompatCluster(Cluster):
     """`press` founds the cluster and is the one that is asked; `weld` is the one that is killed."""
+
+    endpoint: Endpoint
 
     def __init__(self, home):
         # One session a model, as three members share one machine. The receiver of webhooks is on it, too.
@@ -56,9 +63,11 @@ class CompatCluster(Cluster):
             "LINESIDE__GATEWAY__TLS": "cluster",
             "LINESIDE__GATEWAY__SHARED_MEMORY": "true",
         }
-        self.http = int(self.add("press", settings=gateway).http.rpartition(":")[2])
+        self.http = int(self.add("press", settings=gateway | PLANT_SETTINGS).http.rpartition(":")[2])
         for name in NAMES[1:]:
             self.add(name)
+
+    def wait_for_models(self):
         self.wait_until(lambda: all(self.serving(model) == set(NAMES) for model in [*SERVED, "clerk"]))
 
     def authority(self):

@@ -1,40 +1,51 @@
-"""One cluster for all tests. Half way through them a node is killed, under load, and nobody may notice."""
+"""One cluster for all tests. Half way through them a node is killed, under load, and nobody may notice.
+
+Under tests/plant/enter, the same clients come with keys and HTTPS, through nginx and under a path prefix.
+"""
 
 import os
+from dataclasses import replace
 
 import pytest
-from cluster import CompatCluster
-from harness import Member
+from cluster import CompatCluster, ScriptedMember
+from harness.plant import IS_PLANT, PLANT_SETTINGS, client_key, endpoint_of
 from harness.scripted import scripted_gguf
 
 # The clients neither download anything nor report to anyone. They read these when they are imported.
 os.environ |= {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LANGSMITH_TRACING": "false", "HF_HUB_OFFLINE": "1"}
+
+# Tests with these fixtures need a direct connection, or none with a key.
+DIRECT = {"http", "grpc", "authority", "member"}
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
     with CompatCluster(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.start()
-        yield cluster
+        with endpoint_of(cluster.founder) as cluster.endpoint:
+            cluster.wait_for_models()
+            yield cluster
 
 
 @pytest.fixture(scope="module")
 def scripted(request, tmp_path_factory):
-    """A member, at `scripted.http`, that serves the test file's `SCRIPTED`: the arguments of `scripted_gguf` by model name.
+    """A member, at `scripted.endpoint`, that serves the test file's `SCRIPTED`: the arguments of `scripted_gguf` by model name.
 
     The file's `SETTINGS`, if it has any, are further environment variables.
     """
     home, models = tmp_path_factory.mktemp("scripted"), tmp_path_factory.mktemp("models")
     for name, arguments in request.module.SCRIPTED.items():
         scripted_gguf(models / f"{name}.gguf", **arguments)
-    settings = {"LINESIDE__NODE__TRIAL": "false"} | getattr(request.module, "SETTINGS", {})
-    with Member(home, models=models, settings=settings) as member:
+    settings = {"LINESIDE__NODE__TRIAL": "false"} | PLANT_SETTINGS | getattr(request.module, "SETTINGS", {})
+    with ScriptedMember(home, models=models, settings=settings) as member, endpoint_of(member) as member.endpoint:
         member.wait_for_models(request.module.SCRIPTED)
         yield member
 
 
 def pytest_collection_modifyitems(items):
     """Every test runs twice: with three members, and after one of them was killed; the killing is the test between."""
+    if IS_PLANT:
+        items[:] = [item for item in items if DIRECT.isdisjoint(item.fixturenames)]
     items.sort(key=lambda item: 1 if "killed" in item.name else 0 if members_of(item) == 3 else 2)
 
 
@@ -59,6 +70,12 @@ def round_of_members(request):
     if "nodes" in request.fixturenames:
         cluster, nodes = request.getfixturevalue("cluster"), request.getfixturevalue("nodes")
         cluster.wait_until(lambda: cluster.alive() == nodes)
+
+
+@pytest.fixture
+def gateway(cluster, nodes):
+    """The cluster's endpoint. In a plant each test has a key of its own, so that none uses up another's quota."""
+    return replace(cluster.endpoint, key=client_key(cluster.founder)) if IS_PLANT else cluster.endpoint
 
 
 @pytest.fixture

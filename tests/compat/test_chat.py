@@ -45,7 +45,7 @@ TOOLS = [{"type": "function", "function": FUNCTION}]
 
 @pytest.fixture
 def server(scripted):
-    return {"base_url": f"http://{scripted.http}/v1", "api_key": "whatever"}
+    return scripted.endpoint.openai
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ SCRIPTED = {
 
 
 def test_only_a_request_with_tools_gets_the_tool_use_template(scripted):
-    client = openai.OpenAI(base_url=f"http://{scripted.http}/v1", api_key="none")
+    client = openai.OpenAI(**scripted.endpoint.openai)
 
     def prompt_tokens(**more):
         messages = [{"role": "user", "content": "Hi"}]

@@ -17,8 +17,8 @@ INPUT = {"a": [1.0, 2.0], "b": [3.0, 4.0]}
 
 
 @pytest.fixture
-def client(http):
-    return replicate.Client(api_token="whatever", base_url=f"http://{http}")
+def client(gateway):
+    return replicate.Client(api_token=gateway.key, base_url=gateway.url)
 
 
 @pytest.fixture
@@ -79,13 +79,13 @@ def test_webhooks_are_signed_as_the_standard_says(client, receiver):
         standardwebhooks.Webhook(secret).verify(body + b" ", {name.lower(): value for name, value in headers.items()})
 
 
-def strict_openai(http):
+def strict_openai(gateway):
     """A client that rejects a response which lacks a field of OpenAI's schema."""
-    return openai.OpenAI(base_url=f"http://{http}/v1", api_key="-", max_retries=0, _strict_response_validation=True)
+    return openai.OpenAI(**gateway.openai, max_retries=0, _strict_response_validation=True)
 
 
-def test_a_batch_of_openai(http):
-    with strict_openai(http) as client:
+def test_a_batch_of_openai(gateway):
+    with strict_openai(gateway) as client:
         texts = ["bearing hot", "weld cold"]
         lines = [
             {"custom_id": text, "method": "POST", "url": "/v1/embeddings", "body": {"model": model, "input": text}}

@@ -5,7 +5,7 @@ import urllib.request
 
 import jsonrpcclient
 import pytest
-from websockets.sync.client import connect
+from clients import websocket
 
 ADD = {
     "model": "add",
@@ -16,19 +16,19 @@ ADD = {
 }
 
 
-def http_call(http, request):
+def http_call(gateway, request):
     body = json.dumps(request).encode()
-    with urllib.request.urlopen(f"http://{http}/rpc", body, timeout=20) as answer:
+    with urllib.request.urlopen(urllib.request.Request(f"{gateway.url}/rpc", body, gateway.headers), timeout=20) as answer:
         text = answer.read()
         return answer.status, json.loads(text) if text else None
 
 
 @pytest.fixture(params=["http", "websocket"])
-def ask(request, http):
+def ask(request, gateway):
     if request.param == "http":
-        yield lambda call: http_call(http, call)[1]
+        yield lambda call: http_call(gateway, call)[1]
     else:
-        with connect(f"ws://{http}/rpc/ws") as socket:
+        with websocket(gateway) as socket:
 
             def by_socket(call):
                 socket.send(json.dumps(call))
@@ -92,13 +92,13 @@ def test_base64_tensors(ask):
     assert struct.unpack("<2f", base64.b64decode(output["data"])) == (2.0, 4.0)
 
 
-def test_notifications_alone_have_no_answer(http, nodes):
-    assert http_call(http, jsonrpcclient.notification("health")) == (204, None)
-    assert http_call(http, [jsonrpcclient.notification("health")] * 2) == (204, None)
+def test_notifications_alone_have_no_answer(gateway):
+    assert http_call(gateway, jsonrpcclient.notification("health")) == (204, None)
+    assert http_call(gateway, [jsonrpcclient.notification("health")] * 2) == (204, None)
 
 
-def test_one_socket_carries_many_calls_and_a_subscription(http, nodes):
-    with connect(f"ws://{http}/rpc/ws") as socket:
+def test_one_socket_carries_many_calls_and_a_subscription(gateway):
+    with websocket(gateway) as socket:
         watch = jsonrpcclient.request("cluster.watch")
         socket.send(json.dumps(watch))
         calls = [jsonrpcclient.request("infer", params=ADD) for _ in range(20)]

@@ -2,18 +2,24 @@
 
 import json
 import threading
+from dataclasses import replace
 
 import numpy as np
 import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton_http
-from websockets.sync.client import connect
+from clients import triton_client, websocket
+from harness.plant import IS_PLANT, client_key
 
 
 def test_a_node_is_killed_and_no_client_notices(cluster):
     stop, failures, answers = threading.Event(), [], [0, 0, 0]
-    watcher = connect(f"ws://127.0.0.1:{cluster.http}/rpc/ws").__enter__()
+    gateway, grpc = cluster.endpoint, replace(cluster.endpoint, address=f"127.0.0.1:{cluster.grpc}")
+    if IS_PLANT:
+        # These clients never pause.
+        gateway = grpc = replace(gateway, key=client_key(cluster.founder, "--rate", "100000", "--burst", "100000"))
+    watcher = websocket(gateway).__enter__()
     watcher.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "cluster.watch"}))
-    askers = [http_asker(cluster), grpc_asker(cluster), socket_asker(cluster)]
+    askers = [http_asker(gateway), grpc_asker(grpc), socket_asker(gateway)]
 
     def keep_asking(at, ask):
         while not stop.is_set():
@@ -50,18 +56,18 @@ def until_watched(socket, name):
             return
 
 
-def http_asker(cluster):
-    client = triton_http.InferenceServerClient(f"127.0.0.1:{cluster.http}", network_timeout=20, connection_timeout=20)
+def http_asker(gateway):
+    client = triton_client(triton_http, gateway, network_timeout=20, connection_timeout=20)
     return lambda: client.infer("add", tensors(triton_http)).as_numpy("sum").item()
 
 
-def grpc_asker(cluster):
-    client = triton_grpc.InferenceServerClient(f"127.0.0.1:{cluster.grpc}")
+def grpc_asker(gateway):
+    client = triton_client(triton_grpc, gateway)
     return lambda: client.infer("add", tensors(triton_grpc), client_timeout=20).as_numpy("sum").item()
 
 
-def socket_asker(cluster):
-    socket = connect(f"ws://127.0.0.1:{cluster.http}/rpc/ws").__enter__()
+def socket_asker(gateway):
+    socket = websocket(gateway).__enter__()
     inputs = [{"name": n, "datatype": "FP32", "shape": [1], "data": [v]} for n, v in (("a", 1), ("b", 2))]
 
     def ask():

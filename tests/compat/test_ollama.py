@@ -22,13 +22,13 @@ SCRIPTED = {
 
 
 @pytest.fixture
-def client(http):
-    return ollama.Client(host=f"http://{http}")
+def client(gateway):
+    return ollama.Client(host=gateway.url, headers=gateway.headers)
 
 
 @pytest.fixture
 def local(scripted):
-    return ollama.Client(host=f"http://{scripted.http}")
+    return ollama.Client(host=scripted.endpoint.url, headers=scripted.endpoint.headers)
 
 
 def test_the_models_of_the_cluster_are_listed(client):

@@ -24,8 +24,8 @@ TOOL = {
 
 
 @pytest.fixture
-def client(http):
-    with openai.OpenAI(base_url=f"http://{http}/v1", api_key="whatever", max_retries=0) as client:
+def client(gateway):
+    with openai.OpenAI(**gateway.openai, max_retries=0) as client:
         yield client
 
 
@@ -60,9 +60,9 @@ def test_tokens_become_vectors_too(client):
     assert [len(row.embedding) for row in answer.data] == [4, 4] and answer.usage.prompt_tokens == 4
 
 
-def test_the_async_client(http, nodes):
+def test_the_async_client(gateway):
     async def run():
-        async with openai.AsyncOpenAI(base_url=f"http://{http}/v1", api_key="whatever", max_retries=0) as client:
+        async with openai.AsyncOpenAI(**gateway.openai, max_retries=0) as client:
             calls = [client.embeddings.create(model="embed", input=f"bearing {at}") for at in range(10)]
             assert all(len(answer.data) == 1 for answer in await asyncio.gather(*calls))
             assert "embed" in [model.id async for model in client.models.list()]

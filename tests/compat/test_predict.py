@@ -21,17 +21,18 @@ def png(colour):
 
 
 @pytest.mark.parametrize("colour,label,verdict", [((0, 255, 0), "green", "OK"), ((255, 0, 0), "red", "NOK")])
-def test_curl_gets_a_verdict(http, tmp_path, colour, label, verdict):
+def test_curl_gets_a_verdict(gateway, tmp_path, colour, label, verdict):
     picture = tmp_path / "part.png"
     picture.write_bytes(png(colour))
-    url = f"http://{http}/v2/models/color/predict"
+    url = f"{gateway.url}/v2/models/color/predict"
+    key = ["--oauth2-bearer", gateway.key] if gateway.is_tls else []
     for arguments in (
         ["-F", f"image=@{picture}"],
         ["-H", "Content-Type: image/png", "--data-binary", f"@{picture}"],
     ):
-        answer = json.loads(curl(url, *arguments))
+        answer = json.loads(curl(url, *key, *arguments))
         assert answer["verdict"] == verdict and answer["labels"][0]["label"] == label
-        assert curl(url, "-H", "Accept: text/plain", *arguments).strip() == verdict
+        assert curl(url, *key, "-H", "Accept: text/plain", *arguments).strip() == verdict
 
 
 def curl(*arguments):

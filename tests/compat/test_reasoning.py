@@ -43,7 +43,7 @@ class Sum(pydantic.BaseModel):
 
 @pytest.fixture
 def chat(scripted):
-    with openai.OpenAI(base_url=f"http://{scripted.http}/v1", api_key="none", max_retries=0) as client:
+    with openai.OpenAI(**scripted.endpoint.openai, max_retries=0) as client:
         yield client.chat.completions
 
 
@@ -95,7 +95,7 @@ def test_returned_reasoning_reaches_the_template(chat):
 
 
 def test_ollamas_client_gets_thinking_and_turns_it_off(scripted):
-    client = ollama.Client(host=f"http://{scripted.http}")
+    client = ollama.Client(host=scripted.endpoint.url, headers=scripted.endpoint.headers)
     messages = [part.message for part in client.chat("thinks", QUESTION, think=True, stream=True)]
     assert "".join(message.thinking or "" for message in messages) == "Let me see.\n"
     assert "".join(message.content or "" for message in messages) == "Four."

@@ -43,13 +43,13 @@ class Reading(pydantic.BaseModel):
 
 
 @pytest.fixture(scope="module")
-def url(scripted):
-    return f"http://{scripted.http}/v1"
+def server(scripted):
+    return scripted.endpoint.openai
 
 
 @pytest.fixture
-def client(url):
-    with openai.OpenAI(base_url=url, api_key="unused", max_retries=0) as client:
+def client(server):
+    with openai.OpenAI(**server, max_retries=0) as client:
         yield client
 
 
@@ -212,9 +212,9 @@ def test_other_state_and_hosted_tools_are_rejected_with_the_reason(client):
 
 
 @pytest.mark.parametrize("api", [OpenAIResponsesModel, OpenAIChatModel])
-def test_pydantic_ai(url, api):
+def test_pydantic_ai(server, api):
     def agent(model, **options):
-        return Agent(api(model, provider=OpenAIProvider(base_url=url, api_key="unused")), **options)
+        return Agent(api(model, provider=OpenAIProvider(**server)), **options)
 
     thinker = agent("think", instructions="Be brief.")
     first = thinker.run_sync("Why?")
@@ -234,9 +234,9 @@ def test_pydantic_ai(url, api):
     assert agent("result", output_type=Reading).run_sync("Which?").output == Reading(press=4)
 
 
-def test_langchain(url):
+def test_langchain(server):
     def model(name):
-        return ChatOpenAI(model=name, base_url=url, api_key="unused", use_responses_api=True)
+        return ChatOpenAI(model=name, **server, use_responses_api=True)
 
     first = model("think").invoke("Why?")
     assert model("think").invoke(["Why?", first, "Why?"]).text == first.text == "Rust."

@@ -16,7 +16,7 @@ MESSAGES = [{"role": "user", "content": "Größe?"}]
 
 @pytest.fixture
 def post(scripted):
-    with httpx.Client(base_url=f"http://{scripted.http}", timeout=60) as client:
+    with httpx.Client(base_url=scripted.endpoint.url, headers=scripted.endpoint.headers, timeout=60) as client:
         yield lambda path, **body: client.post(path, json=body)
 
 

@@ -51,7 +51,7 @@ SCRIPTED = {
 
 @pytest.fixture
 def chat(scripted):
-    with openai.OpenAI(base_url=f"http://{scripted.http}/v1", api_key="unused", max_retries=0) as client:
+    with openai.OpenAI(**scripted.endpoint.openai, max_retries=0) as client:
         yield client.chat.completions
 
 

@@ -2,24 +2,28 @@
 
 import asyncio
 import queue
+from dataclasses import replace
 
 import grpc as grpcio
 import numpy as np
 import pytest
 import tritonclient.grpc as triton
 import tritonclient.grpc.aio as triton_aio
+from clients import triton_client
+from harness import free_port
+from harness.plant import IS_PLANT
 from tensors import VALUES, same
 from tritonclient.utils import InferenceServerException
 
 
-@pytest.fixture(params=["own port", "port of HTTP"])
-def where(request, http, grpc):
-    return grpc if request.param == "own port" else http
+@pytest.fixture(params=["proxy"] if IS_PLANT else ["own port", "port of HTTP"])
+def where(request, cluster, gateway):
+    return replace(gateway, address=f"127.0.0.1:{cluster.grpc}") if request.param == "own port" else gateway
 
 
 @pytest.fixture
 def client(where):
-    with triton.InferenceServerClient(where) as client:
+    with triton_client(triton, where) as client:
         yield client
 
 
@@ -174,7 +178,7 @@ def test_many_at_once(client):
 
 def test_the_asyncio_client(where):
     async def run():
-        async with triton_aio.InferenceServerClient(where) as client:
+        async with triton_client(triton_aio, where) as client:
             assert await client.is_server_ready()
             check(await client.infer("echo", echo(triton_aio)))
 
@@ -193,16 +197,26 @@ def test_the_asyncio_client(where):
     asyncio.run(run())
 
 
+def test_a_list_of_addresses_reaches_the_live_gateway_with_a_default_authority(http):
+    """As docs/reference/grpc.md has it. Without the option, `:authority` is the whole list, which h2 rejects."""
+    target = f"ipv4:127.0.0.1:{free_port()},{http}"
+    with triton.InferenceServerClient(target, channel_args=[("grpc.default_authority", "lineside")]) as client:
+        assert client.infer("add", addends(triton, 1.0, 2.0)).as_numpy("sum").item() == 3.0
+    with triton.InferenceServerClient(target) as client, pytest.raises(InferenceServerException):
+        client.is_server_live(client_timeout=20)
+
+
 def test_typed_contents(where):
     from tritonclient.grpc import service_pb2, service_pb2_grpc
 
-    with grpcio.insecure_channel(where) as channel:
+    tls = grpcio.ssl_channel_credentials()
+    with grpcio.secure_channel(where.address, tls) if where.is_tls else grpcio.insecure_channel(where.address) as channel:
         stub = service_pb2_grpc.GRPCInferenceServiceStub(channel)
         request = service_pb2.ModelInferRequest(model_name="add")
         for name in ["a", "b"]:
             tensor = request.inputs.add(name=name, datatype="FP32", shape=[2])
             tensor.contents.fp32_contents.extend([1.5, 2.0])
-        answer = stub.ModelInfer(request, timeout=10)
+        answer = stub.ModelInfer(request, timeout=10, metadata=tuple(where.headers.items()))
         assert np.frombuffer(answer.raw_output_contents[0], np.float32).tolist() == [3.0, 4.0]
 
 

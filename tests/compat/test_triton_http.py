@@ -10,6 +10,7 @@ import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton
 import tritonclient.http.aio as triton_aio
 import tritonclient.http.auth as triton_auth
+from clients import triton_client
 from cluster import METADATA
 from tensors import ONLY_BINARY, VALUES, same
 from tritonclient.utils import InferenceServerException, shared_memory
@@ -18,8 +19,8 @@ FORMS = [(i, o) for i in ("json", "binary") for o in ("json", "binary")]
 
 
 @pytest.fixture
-def client(http):
-    with triton.InferenceServerClient(http) as client:
+def client(gateway):
+    with triton_client(triton, gateway) as client:
         yield client
 
 
@@ -92,15 +93,15 @@ def test_a_files_metadata_is_where_ultralytics_looks(client, grpc):
         assert metadata == METADATA
 
 
-def test_many_at_once(http, nodes):
-    with triton.InferenceServerClient(http, concurrency=4) as client:
+def test_many_at_once(gateway):
+    with triton_client(triton, gateway, concurrency=4) as client:
         pending = [client.async_infer("add", addends(float(i), 1.0)) for i in range(40)]
         sums = [request.get_result().as_numpy("sum").item() for request in pending]
     assert sums == [i + 1.0 for i in range(40)]
 
 
-def test_requests_are_joined(http, nodes):
-    with triton.InferenceServerClient(http, concurrency=24) as client:
+def test_requests_are_joined(gateway):
+    with triton_client(triton, gateway, concurrency=24) as client:
         config = client.get_model_config("mlp")
         assert (config["max_batch_size"], config["input"][0]["dims"]) == (1024, [784])
         assert config["dynamic_batching"]["max_queue_delay_microseconds"] == 50_000
@@ -133,9 +134,9 @@ def test_priorities(client):
     assert all(np.allclose(answer, answers[0]) for answer in answers)
 
 
-def test_the_asyncio_client(http, nodes):
+def test_the_asyncio_client(gateway):
     async def run():
-        async with triton_aio.InferenceServerClient(http) as client:
+        async with triton_client(triton_aio, gateway) as client:
             assert await client.is_server_ready()
             assert (await client.get_model_metadata("add"))["name"] == "add"
             for packed in (None, "gzip", "deflate"):
@@ -213,9 +214,10 @@ def total(client, x, **parameters):
     return client.infer("accumulate", [tensor], **parameters).as_numpy("total").item()
 
 
-def test_a_name_and_password_are_no_key(client):
-    client.register_plugin(triton_auth.BasicAuth("somebody", "something"))
-    assert client.is_model_ready("add") and add(client, 1.0, 2.0) == 3.0
+def test_a_name_and_password_are_no_key(http):
+    with triton.InferenceServerClient(http) as client:
+        client.register_plugin(triton_auth.BasicAuth("somebody", "something"))
+        assert client.is_model_ready("add") and add(client, 1.0, 2.0) == 3.0
 
 
 def test_nothing_is_a_tensor_too(client):
@@ -236,9 +238,9 @@ def test_what_is_wrong_is_said(client):
     assert refused.value.status() == "400"
 
 
-def test_the_repository(cluster, http, nodes):
+def test_the_repository(cluster, gateway, nodes):
     key = {"X-Api-Key": cluster.key("--name", f"loader-{nodes}", "--method", "models.*")}
-    with triton.InferenceServerClient(http) as client:
+    with triton_client(triton, gateway) as client:
         index = {row["name"]: row for row in client.get_model_repository_index()}
         assert index["add"]["state"] == "READY" and index["add"]["version"] == "1"
         with pytest.raises(InferenceServerException):

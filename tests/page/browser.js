@@ -5,9 +5,9 @@ import { execFileSync } from "node:child_process";
 import { mkdirSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
-import { after } from "node:test";
+import { after, test } from "node:test";
 
-import { OUT, ROOT, until } from "./cluster.js";
+import { HOST, IS_PLANT, OUT, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
 
 const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
 const { chromium } = modules("playwright-core");
@@ -16,14 +16,22 @@ const AXE = modules.resolve("axe-core/axe.min.js");
 const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 // Without these it looks for the hosts of its makers.
 const quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run", "--disable-quic"];
-export const browser = await chromium.launch({ executablePath: browserPath, args: quiet });
+// Chromium takes no certificate from the environment.
+const ofPlant = IS_PLANT ? ["--ignore-certificate-errors", `--host-resolver-rules=MAP ${HOST} 127.0.0.1, MAP *.internal 127.0.0.1`] : [];
+export const browser = await chromium.launch({ executablePath: browserPath, args: [...quiet, ...ofPlant] });
 /** What no page may ever do. @type {string[]} */
 export const faults = [];
 after(() => browser.close());
 mkdirSync(join(OUT, "screenshots"), { recursive: true });
 
-/** A tab that writes down what must not happen in it. */
-export async function open(address, options = {}) {
+/** A test of visitors without a key, or of gateways with settings of their own. A plant has neither. */
+export const testOutsidePlant = IS_PLANT ? () => {} : test;
+
+/** What a browser logs while the page finds out that it needs a key. */
+const KEYLESS = /\/rpc\/ws' failed|status of 401 .*\/(v2|rpc)$/;
+
+/** A tab that writes down what must not happen in it. In a plant it is a guest's, unless it has a login link or `isKeyless`. */
+export async function open(address, { isKeyless = false, ...options } = {}) {
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options });
   // To see a change without a build: the files of the page as they are now.
   if (process.env.LINESIDE_PAGE_FILES) {
@@ -32,18 +40,27 @@ export async function open(address, options = {}) {
   const page = await context.newPage();
   page.setDefaultTimeout(30_000);
   const own = new URL(address).host;
-  page.on("console", (message) => message.type() === "error" && faults.push(`${message.text()} ${message.location().url}`));
+  page.on("console", (message) => {
+    const fault = `${message.text()} ${message.location().url}`;
+    if (message.type() === "error" && !(IS_PLANT && KEYLESS.test(fault))) faults.push(fault);
+  });
   page.on("pageerror", (error) => faults.push(error.message));
   page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
   page.on("request", (request) => {
     const url = new URL(request.url());
     if (url.host !== own && url.protocol !== "blob:") faults.push(`a request to ${url}`);
   });
-  await page.goto(address);
+  const [root, view] = address.split("#");
+  const guestKey = !isKeyless && !/#(login|code)=/.test(address) && guestKeys.get(own);
+  await page.goto(guestKey ? `${root}#login=${guestKey}` : address);
   // A translation comes after the load event. To go to a view before that would drop the link's secret.
   await until("the link is taken", () => !/#(login|code)=/.test(page.url()));
+  if (guestKey && view) await go(page, view);
   return page;
 }
+
+/** The key that a tab is logged in with. */
+export const keyOf = (page) => page.evaluate((name) => window.sessionStorage.getItem(name), `lineside${PREFIX}.key`);
 
 export const shot = (page, name) => page.screenshot({ path: join(OUT, "screenshots", `${name}.png`) });
 

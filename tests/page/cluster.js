@@ -3,12 +3,16 @@
 import { spawn, execFileSync } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { appendFileSync, cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
+import { appendFileSync, cpSync, mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { connect, createServer } from "node:net";
 import { join, resolve } from "node:path";
 
 export const ROOT = resolve(import.meta.dirname, "../..");
-export const OUT = join(ROOT, "target/page");
+/** Under tests/plant/enter: keys are required, and each gateway is behind nginx, with HTTPS and a path prefix. */
+export const IS_PLANT = "PLANT" in process.env;
+export const HOST = "vision.example.com";
+export const PREFIX = IS_PLANT ? "/lineside" : "";
+export const OUT = IS_PLANT ? join(process.env.PLANT, "page") : join(ROOT, "target/page");
 /** Whether the checks of every view run in all languages and colour schemes, as in `just check-all`. */
 export const IS_FULL = "PAGE_FULL" in process.env;
 const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
@@ -53,9 +57,26 @@ async function reservedAddress() {
   }
 }
 
+/** What a client without a key may do where keys are optional. */
+const GUEST = ["infer", "models.list", "models.get", "models.statistics", "cluster.*"];
+/** What the login of a member's start may do, which works through no proxy. */
+const OWNER = "* member.cordon member.undrain member.drain tokens.create requests.get upstreams.check repository.push records records.correct keys.manage jobs.all stations.manage".split(" ");
+
+/** By a proxy's HOST:PORT, the key of requests and tabs that name none. @type {Map<string, string>} */
+export const guestKeys = new Map();
+if (IS_PLANT) {
+  const plain = fetch;
+  globalThis.fetch = (url, options) => plain(url, { ...options, headers: { Authorization: `Bearer ${guestKeys.get(new URL(url).host)}`, ...options?.headers } });
+}
+
 export class Cluster {
   /** @type {Map<string, {process: import("node:child_process").ChildProcess, ports: string[]}>} */
   members = new Map();
+  /** The URL of each member's proxy, in a plant. @type {Map<string, string>} */
+  urls = new Map();
+  /** @type {import("node:child_process").ChildProcess[]} */
+  proxies = [];
+  guestKey = "";
 
   constructor(home = join(OUT, "cluster")) {
     this.home = home;
@@ -81,8 +102,9 @@ export class Cluster {
     const data = `${this.home}/${name}`;
     const command = [BINARY, ...join, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
     const env = { ...process.env, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
+    if (IS_PLANT) env.LINESIDE_CONFIG = join(process.env.PLANT, "lineside.toml");
     const [program, ...args] = onTerminal ? ["script", "-qefc", command.join(" "), `${data}.terminal`] : command;
-    const started = spawn(program, args, { env, stdio: ["ignore", "ignore", "ignore"], detached: true });
+    const started = spawn(program, args, { env, stdio: ["ignore", "ignore", openSync(`${data}.log`, "a")], detached: true });
     const before = this.address(name)?.pid;
     const address = await until(`${name} starts`, () => {
       if (started.exitCode !== null) throw new Error(`${name} ended with ${started.exitCode}`);
@@ -90,7 +112,46 @@ export class Cluster {
       return found && found.pid !== before && found;
     });
     this.members.set(name, { process: started, ports });
+    if (IS_PLANT && !this.urls.has(name)) {
+      this.guestKey ||= this.createKey("guest", GUEST);
+      this.urls.set(name, (await this.proxy(name, "nginx")) + PREFIX);
+      await this.accepts(name, this.guestKey);
+    }
     return address;
+  }
+
+  /** Starts nginx or HAProxy in front of a member, and returns its origin. `edit` is a script for sed. */
+  async proxy(name, kind, edit = "") {
+    const [, port] = (await reservedAddress()).split(":");
+    const home = join(this.home, `${kind}-${port}`);
+    const stdio = ["ignore", "ignore", openSync(`${home}.log`, "a")];
+    const started = spawn(join(ROOT, "tests/plant/proxy"), [kind, home, port, this.address(name).http], { env: { ...process.env, PROXY_EDIT: edit }, stdio });
+    this.proxies.push(started);
+    await until(`${kind} listens`, () => {
+      if (started.exitCode !== null) throw new Error(readFileSync(`${home}.log`, "utf8"));
+      const probe = connect(Number(port), "127.0.0.1");
+      return once(probe, "connect").then(() => probe.destroy(), () => false);
+    });
+    guestKeys.set(`${HOST}:${port}`, this.guestKey);
+    return `https://${HOST}:${port}`;
+  }
+
+  createKey(name, methods) {
+    return JSON.parse(this.run("keys", "create", "--name", name, "--expires", "never", "--json", ...methods.flatMap((method) => ["--method", method]))).key;
+  }
+
+  async accepts(name, key) {
+    // Until then each try counts as a guess, which must not throttle the browser's address.
+    const headers = { "X-Api-Key": key, "X-Forwarded-For": "127.0.0.3" };
+    await until(`${name} accepts the key`, async () => (await fetch(`${this.http(name)}/v2`, { headers })).ok);
+  }
+
+  /** A link that allows everything: the one that `press` prints on its terminal, or in a plant one with a key. */
+  async ownerLink() {
+    if (!IS_PLANT) return until("the greeting", () => /http:\S+#login=[\w-]+/.exec(this.terminal("press"))?.[0]);
+    const key = this.createKey("owner", OWNER);
+    await this.accepts("press", key);
+    return `${this.http("press")}/#login=${key}`;
   }
 
   address(name) {
@@ -102,7 +163,7 @@ export class Cluster {
   }
 
   http(name) {
-    return `http://${this.address(name).http}`;
+    return this.urls.get(name) ?? `http://${this.address(name).http}`;
   }
 
   /** What the person at a terminal reads. */
@@ -141,6 +202,7 @@ export class Cluster {
   }
 
   close() {
+    for (const proxy of this.proxies) proxy.kill("SIGKILL");
     for (const name of this.members.keys()) {
       try {
         this.kill(name);

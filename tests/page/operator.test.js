@@ -6,8 +6,8 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { after, test } from "node:test";
 
-import { expected, faults, go, logOut, open, shot } from "./browser.js";
-import { Cluster, OUT, ROOT, until } from "./cluster.js";
+import { expected, faults, go, logOut, open, shot, testOutsidePlant } from "./browser.js";
+import { Cluster, IS_PLANT, OUT, ROOT, until } from "./cluster.js";
 
 const PIPELINE = "tray-inspection";
 const MARKUP = "=1+1<img src=x onerror=alert(1)>";
@@ -83,10 +83,11 @@ for (const [part, image, member] of SHIFT) {
   assert.equal(response.status, 200, await response.text());
 }
 await until("every part has its record", async () => (await records()).length === SHIFT.length);
-const page = await open(cluster.http("press"));
+const page = await open(cluster.http("press"), { isKeyless: true });
 
 test("an operator logs in with a key", async () => {
-  await button(page, "Log in").first().click();
+  // Where keys are required, the dialog opens by itself.
+  if (!IS_PLANT) await button(page, "Log in").first().click();
   await page.getByLabel("API key").fill(operator);
   await button(page.getByRole("dialog"), "Log in").click();
   await button(page, "Log out").waitFor();
@@ -199,7 +200,8 @@ test("an operator creates a key, which works within its scope until it is revoke
 });
 
 test("a login link works once", async () => {
-  const [link] = /http:\/\/\S+#code=\S+/.exec(cluster.run("login"));
+  const [printed, code] = /http:\/\/\S+(#code=\S+)/.exec(cluster.run("login"));
+  const link = IS_PLANT ? `${cluster.http("press")}/${code}` : printed;
   const first = await open(link);
   await button(first, "Log out").waitFor();
   assert.doesNotMatch(first.url(), /code=/);
@@ -214,7 +216,7 @@ test("a login link works once", async () => {
   await Promise.all([first, second].map((tab) => tab.context().close()));
 });
 
-test("who is not logged in is offered no change and sees no record", async () => {
+testOutsidePlant("who is not logged in is offered no change and sees no record", async () => {
   const [{ id }] = await records("part=A-4");
   for (const path of ["", `/${id}`, `/${id}/image`, "/csv", "/series"]) {
     assert.ok([401, 403].includes((await http("press", `/v1/records${path}`)).status), path);

@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, browser, faults, go, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, browser, faults, go, open, shot, testOutsidePlant } from "./browser.js";
 import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
@@ -16,8 +16,7 @@ const cluster = new Cluster();
 after(() => cluster.close());
 
 await cluster.start("press", ["up"], true);
-const [login] = await until("the greeting", () => /http:\/\/\S+#login=\S+/.exec(cluster.terminal("press")));
-const page = await open(login);
+const page = await open(await cluster.ownerLink());
 
 test("who has read nothing gets from the printed address to a first answer", async () => {
   await page.getByRole("heading", { name: "Everything is healthy" }).waitFor();
@@ -183,7 +182,7 @@ test("the snippets run as they stand", async () => {
     for (const [language, program] of [["curl", "sh"], ["Python", "python3"]]) {
       await article.getByRole("button", { name: language }).click();
       const text = await article.getByLabel(language, { exact: true }).innerText();
-      const answer = execFileSync(program, ["-c", text], { encoding: "utf8" });
+      const answer = execFileSync(program, ["-c", text], { encoding: "utf8", env: { ...process.env, LINESIDE_KEY: cluster.guestKey } });
       assert.match(answer, expected, `${model}, ${language}: ${answer}`);
     }
   }
@@ -264,7 +263,7 @@ test("texts are compared", async () => {
   await shot(page, "likeness");
 });
 
-test("without a key the page looks, and changes and shows nothing of others", async () => {
+testOutsidePlant("without a key the page looks, and changes and shows nothing of others", async () => {
   const anonymous = await open(`${cluster.http("press")}/#machines`);
   await anonymous.getByRole("heading", { name: "weld" }).waitFor();
   assert.equal(await anonymous.getByRole("button", { name: /Cordon|Uncordon|Shut down|Add a machine/ }).count(), 0);
@@ -279,7 +278,7 @@ test("without a key the page looks, and changes and shows nothing of others", as
   await anonymous.context().close();
 });
 
-test("a key that may do everything with models cannot shut a machine down", async () => {
+testOutsidePlant("a key that may do everything with models cannot shut a machine down", async () => {
   const key = cluster.run("keys", "create", "--name", "models", "--method", "*").split(/\s/)[0];
   await until("the key is known", async () => !(await cluster.call("models.list", {}, key)).error);
   const other = await open(`${cluster.http("press")}/#machines`);
@@ -325,7 +324,7 @@ test("equal errors are one row, the lists hold still while one is open, and a lo
   await errors.locator("tbody tr").nth(19).waitFor();
 });
 
-test("a job is cancelled by an operator, and not without a login", async () => {
+testOutsidePlant("a job is cancelled by an operator, and not without a login", async () => {
   const body = JSON.stringify({ model: "add", input: { a: [1], b: [2] }, scheduled_at: "2099-01-01T00:00:00Z" });
   await fetch(`${cluster.http("press")}/v1/predictions`, { method: "POST", body });
   const anonymous = await open(`${cluster.http("press")}/#jobs`);
@@ -384,7 +383,7 @@ test("a gateway that says nothing any more is told, with the time", async () => 
   await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   await other.context().close();
   // A browser logs each connection that failed, under a name that depends on how far it had come.
-  faults.splice(before, faults.length, ...faults.slice(before).filter((fault) => !/net::ERR_|WebSocket/.test(fault)));
+  faults.splice(before, faults.length, ...faults.slice(before).filter((fault) => !/net::ERR_|WebSocket|status of 502/.test(fault)));
 });
 
 for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]].slice(0, IS_FULL ? undefined : 1)) {
@@ -471,7 +470,7 @@ test("an update after which images are rejected shows, until it is taken back", 
   await wall.close();
 });
 
-test("a gateway with a route shows its upstream, who answered, and when the upstream is down", async () => {
+testOutsidePlant("a gateway with a route shows its upstream, who answered, and when the upstream is down", async () => {
   assert.equal(await page.getByRole("navigation").getByRole("link", { name: "Upstreams" }).count(), 0);
   const [hq, edge] = ["hq", "edge"].map((name) => new Cluster(join(OUT, name)));
   try {
@@ -510,7 +509,7 @@ test("a gateway with a route shows its upstream, who answered, and when the upst
   }
 });
 
-test("a skipped subfolder and a rejected webhook are shown with the jobs, in each language", async () => {
+testOutsidePlant("a skipped subfolder and a rejected webhook are shown with the jobs, in each language", async () => {
   const receiver = createServer((_, response) => response.writeHead(404).end());
   await new Promise((listening) => receiver.listen(0, "127.0.0.1", listening));
   const plant = new Cluster(join(OUT, "jobs"));
@@ -539,7 +538,7 @@ test("a skipped subfolder and a rejected webhook are shown with the jobs, in eac
   }
 });
 
-test("a page of a listed origin streams a chat, and one of another origin cannot", async () => {
+testOutsidePlant("a page of a listed origin streams a chat, and one of another origin cannot", async () => {
   const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<title>Panel</title>"));
   await new Promise((listening) => site.listen(0, "127.0.0.1", listening));
   const [listed, other] = ["localhost", "127.0.0.1"].map((host) => `http://${host}:${site.address().port}`);

@@ -5,8 +5,8 @@ import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, logOut, open, shot } from "./browser.js";
-import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { assertAccessible, assertFits, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
+import { Cluster, IS_FULL, IS_PLANT, OUT, ROOT, until } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
@@ -47,8 +47,10 @@ test("a login link works once, and leaves no trace in the address", async () => 
   assert.equal(new URL(page.url()).hash, "");
   const second = await open(link);
   await second.getByRole("dialog").getByText("This link was used already").waitFor();
-  await second.keyboard.press("Escape");
-  await second.getByText("Log in to upload a model").waitFor();
+  if (!IS_PLANT) {
+    await second.keyboard.press("Escape");
+    await second.getByText("Log in to upload a model").waitFor();
+  }
   expected(/status of 401/);
   await second.context().close();
 });
@@ -161,7 +163,7 @@ test("the overview has the NOK share and the last NOK images, and the model a ch
 });
 
 test("the views of who is logged in pass axe, and fit a phone", async () => {
-  const key = await page.evaluate(() => window.sessionStorage.getItem("lineside.key"));
+  const key = await keyOf(page);
   for (const [colorScheme, locale, width] of [["dark", "de", 320], ["light", "en", 1280]].slice(0, IS_FULL ? undefined : 1)) {
     const tab = await open(`${cluster.http("press")}/#login=${key}`, { colorScheme, locale, bypassCSP: true, viewport: { width, height: 800 } });
     const check = async (view, ready) => {
@@ -169,7 +171,7 @@ test("the views of who is logged in pass axe, and fit a phone", async () => {
       await assertAccessible(tab, view);
       await assertFits(tab, view);
     };
-    for (const [view, ready] of [["overview", "a.part img"], ["models/tray-inspection", ".chart"], ["keys", ".empty"], ["parts", "main.parts a.part img"]]) {
+    for (const [view, ready] of [["overview", "a.part img"], ["models/tray-inspection", ".chart"], ["keys", IS_PLANT ? "main.keys tbody tr" : ".empty"], ["parts", "main.parts a.part img"]]) {
       await go(tab, view);
       await check(view, ready);
     }
@@ -219,9 +221,9 @@ test("a key is shown once, and revoked after a question", async () => {
 });
 
 test("logging out ends the session at the gateway", async () => {
-  const key = await page.evaluate(() => window.sessionStorage.getItem("lineside.key"));
+  const key = await keyOf(page);
   await logOut(page);
-  await button("Log in").waitFor();
+  await button("Log in").first().waitFor();
   assert.equal((await fetch(`${cluster.http("press")}/v1/records`, { headers: { "X-Api-Key": key } })).status, 401);
 });
 

@@ -60,7 +60,7 @@ after(() => {
 });
 for (const model of readdirSync(join(cluster.home, "models"))) rmSync(join(cluster.home, "models", model), { recursive: true });
 await cluster.start("press", ["up"], true);
-const link = await until("its link", () => /http:\S+#login=[\w-]+/.exec(cluster.terminal("press"))?.[0]);
+const link = await cluster.ownerLink();
 const page = await open(link, { viewport: { width: 1440, height: 900 } });
 const button = (name) => page.getByRole("button", { name, exact: true });
 const step = (name) => page.getByRole("list", { name: "Steps" }).getByRole("link", { name }).click();

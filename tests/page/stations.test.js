@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, logOut, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
 const MODELS = ["part-finder", "surface-defects", "tray-inspection"];
@@ -132,7 +132,7 @@ test("several parts are corrected at once, and found again as they are shown", a
 
 test("a PLC's signals are shown by name, and the station's views pass axe and fit a phone", async () => {
   push(station("plc", 'trigger = { kind = "modbus-server", listen = "127.0.0.1:0", allow = ["127.0.0.1"] }'));
-  const key = await page.evaluate(() => window.sessionStorage.getItem("lineside.key"));
+  const key = await keyOf(page);
   const tab = await open(`${cluster.http("press")}/#login=${key}`, { colorScheme: "dark", locale: "de", bypassCSP: true, viewport: { width: 320, height: 800 } });
   for (const [view, ready] of [["overview", ".verdict.bad details"], ["stations", "tbody tr + tr"], ["stations/belt", ".live img"], ["stations/plc", ".signals dt:has-text('Quittung')"]]) {
     await go(tab, view);
@@ -170,7 +170,7 @@ test("an engineer is sent to the CA host, and there gives a station an existing 
   await until("the key is known", async () => (await fetch(`${cluster.http("weld")}/v1/records`, { headers: { "X-Api-Key": key } })).ok);
   const elsewhere = await open(`${cluster.http("weld")}/#login=${key}`);
   await go(elsewhere, "setup/belt");
-  assert.equal(await elsewhere.getByRole("link", { name: "Open its web UI" }).getAttribute("href"), `${cluster.http("press")}/#setup/belt`);
+  assert.equal(await elsewhere.getByRole("link", { name: "Open its web UI" }).getAttribute("href"), `${new URL(elsewhere.url()).protocol}//${cluster.address("press").http}/#setup/belt`);
   await elsewhere.context().close();
 
   const tab = await open(`${cluster.http("press")}/#login=${key}`, { locale: "de", viewport: { width: 320, height: 800 } });
@@ -197,7 +197,7 @@ test("a second tab is logged in, and out with the first", async () => {
   await second.goto(cluster.http("press"));
   await second.getByRole("button", { name: "Log out" }).waitFor();
   await logOut(page);
-  await second.getByRole("button", { name: "Log in" }).waitFor();
+  await second.getByRole("button", { name: "Log in" }).first().waitFor();
 });
 
 test("no page did what none may do", () => assert.deepEqual(faults, []));

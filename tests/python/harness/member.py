@@ -75,6 +75,8 @@ class Member(Process):
         # The contents of run/address, and the HOST:PORT of the gateway in it.
         self.address: dict[str, Any] = {}
         self.http = ""
+        # The API key of `fetch` and `post`, where keys are required.
+        self.key = ""
 
     def command_line(self) -> list[str | Path]:
         return [self.binary, *self.arguments, *(["--join", self.join_token] if self.join_token else [])]
@@ -113,11 +115,14 @@ class Member(Process):
         assert done.returncode == 0, f"{arguments}: {done.stderr}"
         return json.loads(done.stdout)
 
-    def fetch(self, path: str, body: Any = None, **options: Any) -> Response | None:
-        return fetch(self.http, path, body, **options)
+    def with_key(self, headers: Mapping[str, str] | None) -> dict[str, str]:
+        return {**({"X-Api-Key": self.key} if self.key else {}), **(headers or {})}
+
+    def fetch(self, path: str, body: Any = None, headers: Mapping[str, str] | None = None, **options: Any) -> Response | None:
+        return fetch(self.http, path, body, headers=self.with_key(headers), **options)
 
     def post(self, path: str, body: Any, headers: Mapping[str, str] | None = None) -> Response:
-        return request(self.http, "POST", path, body, headers)
+        return request(self.http, "POST", path, body, self.with_key(headers))
 
     def call(self, path: str, body: Any) -> Any:
         """Posts a request that must succeed, and returns its JSON response."""

@@ -1,0 +1,26 @@
+"""Clients that take more than a URL and a key."""
+
+import os
+import ssl
+
+from websockets.sync.client import connect
+
+
+def triton_client(module, endpoint, **options):
+    """The client of one of tritonclient's four modules."""
+    if not endpoint.is_tls:
+        return module.InferenceServerClient(endpoint.address, **options)
+    url = endpoint.address + endpoint.prefix
+    if "grpc" in module.__name__:
+        url, options["root_certificates"] = endpoint.address, os.environ["SSL_CERT_FILE"]
+    elif "aio" in module.__name__:
+        options["ssl_context"] = ssl.create_default_context()
+    else:
+        options["ssl_context_factory"] = lambda: ssl.create_default_context()
+    client = module.InferenceServerClient(url, ssl=True, **options)
+    client.register_plugin(lambda request: request.headers.update(endpoint.headers))
+    return client
+
+
+def websocket(endpoint):
+    return connect(endpoint.socket_url, additional_headers=endpoint.headers)
