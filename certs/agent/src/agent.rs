@@ -220,8 +220,9 @@ impl<H: Host> Agent<H> {
     /// Starts a recovery attempt if one is needed and due. Returns whether regular renewal must be skipped, because an
     /// attempt has started or the certificate has expired.
     fn start_recovery(&mut self, ca_hosts: &[Destination], now: SystemTime) -> bool {
-        // The local CA needs no handshake, so regular renewal still works.
-        if self.local_ca().is_some() {
+        // The local CA needs no handshake, so regular renewal still works. But only another CA host has the list that
+        // revokes this member.
+        if self.local_ca().is_some() && !self.parts.mesh.is_rejected_as_revoked() {
             return false;
         }
         let current = self.identity();

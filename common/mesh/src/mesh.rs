@@ -68,6 +68,8 @@ pub(crate) struct Inner {
     pub(crate) large_mtu_config: ArcSwapOption<quinn::ServerConfig>,
     /// The handler of the join protocol, if enabled.
     pub(crate) enrolment: watch::Sender<Option<Arc<dyn Enrolment>>>,
+    /// The serial number of the local certificate that an authenticated member has last rejected as revoked.
+    pub(crate) revoked_serial: ArcSwapOption<String>,
     /// The endpoint for calls over 16 KiB.
     pub(crate) large: SecondaryEndpoint,
     /// The endpoint for tunnels.
@@ -150,6 +152,7 @@ impl Mesh {
             dial_config: ArcSwap::from_pointee(dial_config),
             large_mtu_config: ArcSwapOption::new(large_mtu_config),
             enrolment: watch::Sender::new(None),
+            revoked_serial: ArcSwapOption::empty(),
             large: SecondaryEndpoint::default(),
             tunnels: SecondaryEndpoint::default(),
             reload_lock: Mutex::new(()),
@@ -181,6 +184,13 @@ impl Mesh {
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.0.endpoint.local_addr().expect("a bound socket has an address")
+    }
+
+    /// Returns whether a trusted member has rejected the current certificate as revoked.
+    #[must_use]
+    pub fn is_rejected_as_revoked(&self) -> bool {
+        let rejected = self.0.revoked_serial.load_full();
+        rejected.is_some_and(|serial| *serial == self.0.context.credentials.identity().holder().serial)
     }
 
     /// Sends a request and waits for its response, dialling if necessary.

@@ -111,17 +111,24 @@ impl Inner {
             connection.close(code.into(), reason.as_bytes());
             return Err(DialError::Refused { address, by: Refuser::Us, refusal });
         }
+        // Only from here on: any host could forge a rejection during the handshake.
+        let note_revocation = |error: &DialError| {
+            if matches!(error, DialError::Refused { by: Refuser::Peer, refusal: Refusal::Revoked, .. }) {
+                self.revoked_serial.store(Some(Arc::new(dial_config.identity.holder().serial.clone())));
+            }
+        };
         let own_not_after = dial_config.identity.not_after();
         let (peer, driver) =
             Peer::start(&self.context, connection, identity, own_not_after, self.on_greeting())
                 .await
-                .map_err(from_connection)?;
+                .map_err(from_connection)
+                .inspect_err(note_revocation)?;
         self.supervise(&peer, driver);
         // Close the connection if `hello` fails or the dial times out. Otherwise it would stay open for as long as the
         // peer keeps it alive.
         let close_guard = CloseOnDrop(Some(Arc::clone(&peer)));
         let own = self.context.presence.greeting();
-        let theirs = self.hello(&peer, &own, address).await?;
+        let theirs = self.hello(&peer, &own, address).await.inspect_err(note_revocation)?;
         close_guard.disarm();
         self.register(&peer, &theirs);
         Ok(peer)

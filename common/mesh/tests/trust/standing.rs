@@ -71,6 +71,7 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
     let out = gateway.mesh.greet(weld.mesh.local_addr(), Some(weld_id)).await.unwrap_err();
     assert!(matches!(out, DialError::Refused { by: Refuser::Us, refusal: Refusal::Revoked, .. }), "{out:?}");
     assert!(out.to_string().contains("is not accepted here"), "{out}");
+    assert!(weld.mesh.is_rejected_as_revoked() && !gateway.mesh.is_rejected_as_revoked());
     gateway.ping(&press).await;
 }
 
