@@ -11,7 +11,8 @@ use lineside_station_camera::{CameraConfig, CameraMode};
 use crate::registers::RegisterMap;
 
 pub use trigger::{
-    ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable, TriggerConfig,
+    Block, ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable,
+    S7Connection, TriggerConfig,
 };
 
 /// Most stations in a member's settings. Each one that runs has a camera thread.
@@ -179,7 +180,7 @@ impl StationConfig {
             {
                 ("trigger.listen", format!("is also that of station {name}; choose another port"))
             }
-            (PlcClient(ours), PlcClient(theirs)) if ours.shares_registers(theirs) => (
+            (PlcClient(ours), PlcClient(theirs)) if ours.block().overlaps(&theirs.block()) => (
                 "trigger.base",
                 format!("overlaps the registers of station {name} in the same PLC; move one map"),
             ),

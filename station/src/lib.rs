@@ -24,8 +24,8 @@ pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 pub use lineside_wire::PART_BYTES_MAX;
 
 pub use config::{
-    ByteOrder, InvalidStation, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable,
-    STATIONS_MAX, StationConfig, TriggerConfig,
+    Block, ByteOrder, InvalidStation, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol,
+    RegisterTable, S7Connection, STATIONS_MAX, StationConfig, TriggerConfig,
 };
 pub use driver::TriggerError;
 pub use inspection::{

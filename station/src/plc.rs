@@ -2,6 +2,7 @@
 
 mod client;
 mod ethernet_ip;
+mod guard;
 mod modbus;
 mod protocol;
 mod s7;
@@ -41,7 +42,7 @@ impl Link {
             if status.error.as_ref() != Some(&error) {
                 tracing::warn!(%error, "no connection to the PLC");
             }
-            status.connected = false;
+            (status.connected, status.check) = (false, None);
             status.error = Some(error);
         });
     }

@@ -9,12 +9,18 @@ use crate::config::{ByteOrder, PartIdConfig};
 /// Offsets. The PLC has the first four and the identifier, the station those from the result's recipe on.
 const RECIPE: u16 = 3;
 const RESULT_RECIPE: u16 = 9;
-const READY: u16 = 10;
+pub(crate) const READY: u16 = 10;
 const RESULT: u16 = 12;
 const PART_ID: u16 = 22;
 
 /// The length of the longest map.
 pub(crate) const REGISTERS_MAX: usize = PART_ID as usize + PART_ID_CHARS_MAX / 2;
+
+/// The registers that every station writes, from [`READY`] on.
+pub(crate) type StationWords = [u16; (PART_ID - READY) as usize];
+
+/// The heartbeat's index in them.
+pub(crate) const HEARTBEAT_WORD: usize = 6;
 
 /// The registers that a station uses. It neither reads nor writes those of a feature that is off: they are the PLC's.
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,6 +114,21 @@ impl RegisterMap {
         let set = after.result.map(|_| only_result(result(after)));
         clear.into_iter().chain([all]).chain(set).collect()
     }
+}
+
+pub(crate) fn station_words(signals: &StationSignals) -> StationWords {
+    let values = RegisterMap::default().encode(signals).values;
+    std::array::from_fn(|at| values[at])
+}
+
+/// Whether a station of any release can have left these words, also between two requests of a write.
+pub(crate) fn is_plausible(words: &StationWords) -> bool {
+    let [ready, busy, result, _, error, score, _, triggers, ok, nok, errors, _] = *words;
+    let unfinished = triggers.wrapping_sub(ok).wrapping_sub(nok).wrapping_sub(errors);
+    matches!((ready, busy), (0, 0 | 1) | (1, 0))
+        && matches!((result, error), (1 | 2, 0) | (0 | 3, 0..=255))
+        && score <= i16::MAX as u16
+        && unfinished <= 1
 }
 
 fn result(signals: &StationSignals) -> u16 {
@@ -206,6 +227,7 @@ mod tests {
                         memory[at] = value;
                         prop_assert!(memory[12] == 0 || whole[whole.len() - 2..].contains(&shown(&memory)));
                     }
+                    prop_assert!(before.is_none() || is_plausible(memory.last_chunk().unwrap()));
                 }
                 prop_assert_eq!((&memory[..9], &memory[9..]), (&[1; 9][..], &expected[..]));
                 before = Some(after);

@@ -60,7 +60,11 @@ impl Station {
         let mut tasks = JoinSet::new();
         let mut plc = None;
         let mut link = |address: String| {
-            let status = watch::Sender::new(PlcStatus { address, ..PlcStatus::default() });
+            let status = watch::Sender::new(PlcStatus {
+                address,
+                block: config.trigger.block(),
+                ..PlcStatus::default()
+            });
             plc = Some(status.subscribe());
             Link { map: config.register_map(), requests: requests.clone(), signals: driver.signals(), status }
         };

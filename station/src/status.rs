@@ -9,13 +9,19 @@ use tokio::time::Instant;
 use lineside_station_camera::{CameraError, Health, Loss};
 use lineside_station_machine::{Counts, State};
 
-use crate::{Inspection, StationConfig, Trace};
+use crate::{
+    Block, Inspection, PlcClientConfig, Protocol, S7Connection, StationConfig, Trace, TriggerConfig,
+};
 
 /// How long a missed trigger stays among the problems.
 const MISSED_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// How long a part that damaged video or lost packets have cost stays among the warnings: such losses may be rare.
 const DAMAGED_SHOWN_FOR: Duration = Duration::from_secs(600);
+
+/// How long a rejected request stays among the problems, and how long if none of its kind has succeeded since.
+const REJECTION_SHOWN_FOR: Duration = Duration::from_secs(10);
+const REJECTION_SHOWN_MAX: Duration = Duration::from_secs(600);
 
 /// A station at one moment.
 #[derive(Clone, Debug, Serialize)]
@@ -81,7 +87,7 @@ pub struct CameraStatus {
 /// A station's connection to its PLC.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct PlcStatus {
-    /// Whether a connection is open.
+    /// Whether a connection is open, and a client may write on it.
     pub connected: bool,
     /// Where the server listens, or where the client connects.
     pub address: String,
@@ -89,8 +95,25 @@ pub struct PlcStatus {
     pub rejected: u64,
     /// The last such host.
     pub last_rejected: Option<IpAddr>,
-    /// Why the server cannot listen, or the client has no connection.
+    /// Why the server cannot listen, or the client cannot give results.
     pub error: Option<String>,
+    /// Where a client's map lies.
+    pub block: Option<Block>,
+    /// What a client found in its registers: `ok`, `unchecked`, `taken`, `foreign_data` or `second_writer`.
+    pub check: Option<&'static str>,
+    /// The kind of its last S7 connection: `op` or `pg`.
+    pub connection: Option<&'static str>,
+    #[serde(skip)]
+    pub(crate) rejection: Option<Rejection>,
+}
+
+/// A request of the PLC that the server has rejected.
+#[derive(Clone, Debug)]
+pub(crate) struct Rejection {
+    problem: String,
+    is_write: bool,
+    last_seen: Instant,
+    shown_for: Duration,
 }
 
 /// The part of the status that the driver publishes.
@@ -123,6 +146,7 @@ impl Status {
         }
         problems.extend(camera.error.as_ref().map(CameraError::to_string));
         problems.extend(plc.as_ref().and_then(PlcStatus::problem));
+        problems.extend(plc.as_ref().and_then(|plc| plc.rejected_request(now)));
         if let Some(error) = progress.last.as_ref().and_then(|last| last.error.as_ref()) {
             problems.push(format!("the last inspection ended with error {}: {}", error.code, error.message));
         }
@@ -135,6 +159,9 @@ impl Status {
             problems.push(problem.to_owned());
         }
         let mut warnings = progress.warnings(camera.loss.as_ref(), now);
+        if let (Some(plc), TriggerConfig::PlcClient(client)) = (&plc, &config.trigger) {
+            warnings.extend(plc.warnings(client));
+        }
         if !config.has_model() {
             warnings.push(
                 "it has no model, so it records images and passes no part: teach or choose one".to_owned(),
@@ -205,11 +232,46 @@ impl Progress {
 }
 
 impl PlcStatus {
+    /// Notes that the server has rejected a request.
+    pub(crate) fn reject(&mut self, problem: String, is_write: bool, now: Instant) {
+        // Of two that alternate, one stays: each change of a problem is gossiped.
+        let stays = |old: &Rejection| old.problem != problem && now < old.last_seen + REJECTION_SHOWN_FOR;
+        if !self.rejection.as_ref().is_some_and(stays) {
+            self.rejection =
+                Some(Rejection { problem, is_write, last_seen: now, shown_for: REJECTION_SHOWN_MAX });
+        }
+    }
+
+    /// Notes that it has carried one out. A PLC may read all the time, and write only for each part.
+    pub(crate) fn accept(&mut self, is_write: bool) {
+        if let Some(rejection) = self.rejection.as_mut().filter(|rejection| rejection.is_write == is_write) {
+            rejection.shown_for = REJECTION_SHOWN_FOR;
+        }
+    }
+
+    fn rejected_request(&self, now: Instant) -> Option<String> {
+        let rejection = self.rejection.as_ref()?;
+        (now < rejection.last_seen + rejection.shown_for).then(|| rejection.problem.clone())
+    }
+
+    fn warnings(&self, client: &PlcClientConfig) -> Vec<String> {
+        let unchecked = (client.read_back && self.check == Some("unchecked")).then_some(
+            "it cannot check that it alone writes its registers, since the PLC does not return them: make sure of \
+             that, and set `trigger.read_back = false`",
+        );
+        let is_auto = matches!(client.protocol, Protocol::S7 { connection: S7Connection::Auto, .. });
+        let console = (is_auto && self.connection == Some("pg")).then_some(
+            "it is connected as a programming console (PG), since the CPU rejected an operator panel (OP), and may \
+             keep a programmer out: free an OP connection, or set `trigger.connection = \"pg\"`",
+        );
+        unchecked.into_iter().chain(console).filter(|_| self.connected).map(str::to_owned).collect()
+    }
+
     fn problem(&self) -> Option<String> {
         let address = &self.address;
         match (&self.error, self.last_rejected) {
-            _ if self.connected => None,
             (Some(error), _) => Some(error.clone()),
+            _ if self.connected => None,
             (None, Some(peer)) => {
                 Some(format!("no PLC is connected at {address}; {peer} tried, but is not in `trigger.allow`"))
             }

@@ -103,7 +103,7 @@ def plant(tmp_path_factory, models, web):
     home, port = tmp_path_factory.mktemp("plant"), free_port()
     with Logix(home) as logix, S7(home) as s7:
         for plc in [logix, s7]:
-            plc.write(RECIPE, *[77] * (WORDS - RECIPE))
+            plc.write(RECIPE, *[77] * (READY - RECIPE), *[0] * (PART_ID - READY), *[77] * (WORDS - PART_ID))
         triggers = {
             "logix": logix.trigger(),
             "s7": s7.trigger(),

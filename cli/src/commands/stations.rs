@@ -179,6 +179,8 @@ fn listing(list: &StationList, problems: &[String]) -> String {
         // "call" is only the default kind: a station that its camera triggers rejects calls.
         let trigger = if station["camera_triggers"] == true && trigger == "call" {
             "camera".to_owned()
+        } else if station["plc"]["connection"].is_string() {
+            format!("{trigger} ({})", cell(&station["plc"]["connection"]))
         } else {
             trigger
         };

@@ -36,12 +36,13 @@ kinds! {
     MODBUS_SERVER = "modbus-server", ["listen", "allow"], ["base", "part_id_length", "part_id_byte_order", "timeout"];
     /// A PLC whose registers the station polls.
     MODBUS_CLIENT = "modbus-client", ["address"],
-        ["unit", "base", "read_from", "part_id_length", "part_id_byte_order", "poll", "timeout"];
+        ["unit", "base", "read_from", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
     /// A Logix controller whose array the station polls.
     ETHERNET_IP = "ethernet-ip", ["address", "tag"],
-        ["slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout"];
+        ["slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
     /// A Siemens PLC whose data block the station polls.
-    S7 = "s7", ["address", "db"], ["rack", "slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout"];
+    S7 = "s7", ["address", "db"],
+        ["rack", "slot", "connection", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
 }
 
 impl TriggerKind {

@@ -15,7 +15,7 @@ use lineside_gateway::{
 };
 use lineside_jobs::ReplicationSecret;
 use lineside_records_quality::AcceptedNok;
-use lineside_station::{ByteOrder, CameraMode, RegisterTable};
+use lineside_station::{ByteOrder, CameraMode, RegisterTable, S7Connection};
 use lineside_wire::ModelName;
 use toml::{Spanned, de::DeValue};
 
@@ -464,6 +464,7 @@ words! {
     CameraMode { "continuous" = Continuous, "per-part" = PerPart, "trigger" = Trigger }
     ByteOrder { "big-endian" = BigEndian, "little-endian" = LittleEndian }
     RegisterTable { "holding" = Holding, "input" = Input }
+    S7Connection { "auto" = Auto, "op" = Op, "pg" = Pg }
 }
 
 pub(crate) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {

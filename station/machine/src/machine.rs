@@ -41,6 +41,9 @@ pub enum Input {
     PlcReconnected,
     /// The connection that carries results to the PLC broke.
     PlcLost,
+    /// Whether another station writes the same registers, so that the PLC cannot tell whose OK it reads. It ends with
+    /// [`Self::PlcLost`] too.
+    SecondWriter(bool),
     /// The verdict could not be sent to the PLC before its [`StationSignals::deadline`].
     Undelivered,
     /// A call or a timer asks for an inspection.
@@ -175,6 +178,7 @@ pub struct Machine {
     running_number: u16,
     heartbeat: u16,
     next_heartbeat: Instant,
+    has_second_writer: bool,
     stopped: bool,
     outputs: Vec<Output>,
 }
@@ -200,6 +204,7 @@ impl Machine {
             running_number: 0,
             heartbeat: 0,
             next_heartbeat: now + HEARTBEAT_INTERVAL,
+            has_second_writer: false,
             stopped: false,
             outputs: Vec::new(),
         }
@@ -215,6 +220,12 @@ impl Machine {
             Input::Signals(signals) => self.read_signals(signals, now),
             Input::PlcReconnected => self.plc.trigger = None,
             Input::PlcLost => self.lose_plc(now),
+            Input::SecondWriter(exists) => {
+                self.has_second_writer = exists;
+                if exists {
+                    self.withdraw(ErrorCode::SecondWriter);
+                }
+            }
             Input::Undelivered => self.withdraw(ErrorCode::Deadline),
             Input::Trigger if self.running.is_some() => {
                 self.counts.missed += 1;
@@ -228,7 +239,10 @@ impl Machine {
             Input::PartImage { arrived, .. } => self.take_part_image(arrived, now),
             Input::Prediction { number, finding } => {
                 if self.is_running(number) && self.state() == State::Inferring {
-                    self.finish(finding.outcome(), finding.score, now);
+                    match finding.outcome() {
+                        Outcome::Ok if self.has_second_writer => self.fail(ErrorCode::SecondWriter, now),
+                        outcome => self.finish(outcome, finding.score, now),
+                    }
                 }
             }
             Input::Failure { number, code } => {
@@ -346,6 +360,7 @@ impl Machine {
     fn lose_plc(&mut self, now: Instant) {
         // The PLC may change its recipe meanwhile.
         (self.plc.trigger, self.plc.part) = (None, Part::default());
+        self.has_second_writer = false;
         self.fail(ErrorCode::PlcLost, now);
         self.withdraw(ErrorCode::PlcLost);
     }

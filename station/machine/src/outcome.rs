@@ -92,11 +92,13 @@ pub enum ErrorCode {
     UnknownRecipe = 18,
     /// The station has no model, and only records images.
     NoModel = 19,
+    /// Another station writes the same registers of the PLC.
+    SecondWriter = 20,
 }
 
 impl ErrorCode {
     /// Every code, in the order of the numbers.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::CameraDown,
         Self::NoImage,
         Self::FrozenImage,
@@ -116,6 +118,7 @@ impl ErrorCode {
         Self::ImageCheck,
         Self::UnknownRecipe,
         Self::NoModel,
+        Self::SecondWriter,
     ];
 
     /// The value that a PLC reads.
@@ -158,6 +161,7 @@ impl ErrorCode {
             Self::ImageCheck => ("image_check", "the image check failed"),
             Self::UnknownRecipe => ("unknown_recipe", "the trigger names none of the station's `recipes`"),
             Self::NoModel => ("no_model", "the station has no model yet, and only records the image"),
+            Self::SecondWriter => ("second_writer", "another station writes the same registers of the PLC"),
         }
     }
 }

@@ -99,6 +99,21 @@ fn handshake_runs_from_ready_to_ready() {
 }
 
 #[test]
+fn no_part_is_ok_beside_a_second_writer() {
+    let mut station = TestStation::inferring();
+    station.predict(1, PASS);
+    station.handle(Input::SecondWriter(true));
+    assert_eq!(station.error(), Some(ErrorCode::SecondWriter));
+    for (number, exists, finding, result) in [(2, true, PASS, 3), (3, true, FAIL, 2), (4, false, PASS, 1)] {
+        station.handle(Input::SecondWriter(exists));
+        station.trigger(8);
+        station.image(number);
+        station.predict(number, finding);
+        assert_eq!(station.seen(), (false, false, result, 8));
+    }
+}
+
+#[test]
 fn trigger_clears_a_result_that_was_not_acknowledged() {
     let mut station = TestStation::inferring();
     station.predict(1, PASS);

@@ -38,6 +38,7 @@ fn speaking(protocol: Protocol, address: &str, base: u16, id_length: u8) -> Stat
         part_id,
         poll: MILLISECOND,
         timeout: MINUTE,
+        read_back: true,
     }))
 }
 
@@ -45,7 +46,7 @@ fn logix(tag: &str) -> Protocol {
     Protocol::EtherNetIp { tag: tag.to_owned(), slot: 0 }
 }
 
-const S7: Protocol = Protocol::S7 { db: 1, rack: 0, slot: 1 };
+const S7: Protocol = Protocol::S7 { db: 1, rack: 0, slot: 1, connection: S7Connection::Auto };
 
 fn with_recipe(number: u16, station: StationConfig) -> StationConfig {
     StationConfig { model: String::new(), recipes: [(number, "caps".to_owned())].into(), ..station }
@@ -82,7 +83,10 @@ fn mistakes_are_rejected_by_key() {
         (client("plc:502", 65_515), "trigger.base"),
         (speaking(S7, "plc", 32_746, 1), "trigger.base"),
         (speaking(S7, "plc", 0, 33), "trigger.part_id_length"),
-        (speaking(Protocol::S7 { db: 1, rack: 0, slot: 32 }, "plc", 0, 0), "trigger.slot"),
+        (
+            speaking(Protocol::S7 { db: 1, rack: 0, slot: 32, connection: S7Connection::Op }, "plc", 0, 0),
+            "trigger.slot",
+        ),
         (speaking(logix("Line[4]"), "plc", 0, 0), "trigger.tag"),
         (speaking(logix("Line"), "plc:0", 0, 0), "trigger.address"),
         (with_recipe(0, call()), "recipes"),

@@ -7,6 +7,7 @@ use std::{
 
 use lineside_station_machine::PART_ID_CHARS_MAX;
 use lineside_wire::TriggerKind;
+use serde::{Deserialize, Serialize};
 
 use super::{InvalidStation, MILLISECOND, MINUTE, check, check_time};
 use crate::registers::RegisterMap;
@@ -63,6 +64,20 @@ pub struct PlcClientConfig {
     pub poll: Duration,
     /// Longest time to connect, and for one response.
     pub timeout: Duration,
+    /// Whether the station reads its own words, to check that they are its alone.
+    pub read_back: bool,
+}
+
+/// Where a client's map lies, in a form that members can compare.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Block {
+    /// The PLC's address, and its unit, tag or data block.
+    pub memory: String,
+    /// The index of the first word.
+    pub base: u16,
+    /// The number of words.
+    pub length: u16,
 }
 
 /// A client's protocol.
@@ -90,7 +105,20 @@ pub enum Protocol {
         rack: u8,
         /// The CPU's slot.
         slot: u8,
+        /// Which of the CPU's connections it takes.
+        connection: S7Connection,
     },
+}
+
+/// The kind of a connection to a Siemens CPU, which may have only one of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum S7Connection {
+    /// That of an operator panel, or else that of a programming console.
+    Auto,
+    /// That of an operator panel.
+    Op,
+    /// That of a programming console.
+    Pg,
 }
 
 /// One of a Modbus server's two tables of registers.
@@ -143,6 +171,12 @@ impl TriggerConfig {
             Self::ModbusServer(server) => server.part_id,
             Self::PlcClient(client) => client.part_id,
         }
+    }
+
+    /// The words that it uses in a PLC, if it is the client.
+    pub fn block(&self) -> Option<Block> {
+        let Self::PlcClient(client) = self else { return None };
+        Some(client.block())
     }
 
     pub(super) fn validate(&self) -> Result<(), InvalidStation> {
@@ -198,23 +232,15 @@ impl PlcClientConfig {
         }
     }
 
-    pub(super) fn shares_registers(&self, other: &Self) -> bool {
-        use Protocol::{EtherNetIp, Modbus, S7};
-        let shares_memory = match (&self.protocol, &other.protocol) {
-            (Modbus { unit, .. }, Modbus { unit: theirs, .. }) => unit == theirs,
-            (EtherNetIp { tag, slot }, EtherNetIp { tag: theirs, slot: their_slot }) => {
-                tag.eq_ignore_ascii_case(theirs) && slot == their_slot
-            }
+    pub(crate) fn block(&self) -> Block {
+        let memory = match &self.protocol {
+            Protocol::Modbus { unit, .. } => format!("unit {unit}"),
+            Protocol::EtherNetIp { tag, slot } => format!("slot {slot} tag {tag}"),
             // Slots 0 and 1 are the same CPU.
-            (S7 { db, rack, slot }, S7 { db: theirs, rack: their_rack, slot: their_slot }) => {
-                (db, rack, slot.max(&1)) == (theirs, their_rack, their_slot.max(&1))
-            }
-            _ => false,
+            &Protocol::S7 { db, rack, slot, .. } => format!("rack {rack} slot {} DB{db}", slot.max(1)),
         };
-        let first = if self.base <= other.base { self } else { other };
-        shares_memory
-            && self.socket_address().eq_ignore_ascii_case(&other.socket_address())
-            && self.base.abs_diff(other.base) < map_length(first.part_id)
+        let memory = format!("{} {memory}", self.socket_address());
+        Block { memory, base: self.base, length: map_length(self.part_id) }
     }
 
     fn validate(&self) -> Result<(), InvalidStation> {
@@ -232,13 +258,21 @@ impl PlcClientConfig {
                     "must be an array's name without an index, such as \"Line\" or \"Program:Main.Line\"";
                 check(is_tag(tag), "trigger.tag", problem)?;
             }
-            &Protocol::S7 { db, rack, slot } => {
+            &Protocol::S7 { db, rack, slot, .. } => {
                 check(db > 0, "trigger.db", "must be a data block's number, from 1")?;
                 check(rack < 8, "trigger.rack", "must be from 0 to 7")?;
                 check(slot < 32, "trigger.slot", "must be from 0 to 31")?;
             }
         }
         check_time("trigger.poll", self.poll, MILLISECOND, 1000 * MILLISECOND)
+    }
+}
+
+impl Block {
+    /// Whether the two have a word in common.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let first = if self.base <= other.base { self } else { other };
+        self.memory.eq_ignore_ascii_case(&other.memory) && self.base.abs_diff(other.base) < first.length
     }
 }
 

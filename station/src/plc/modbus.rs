@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use tokio::net::TcpStream;
 use tokio_modbus::{
-    Request, Response, Slave,
+    ExceptionCode, Request, Response, Slave,
     client::{Client as _, Context, tcp},
 };
 
@@ -30,18 +30,22 @@ impl Connection {
     async fn call(&mut self, address: u16, request: Request<'_>) -> Result<Response, PlcError> {
         let response = self.context.call(request).await.map_err(|error| PlcError::Lost(error.to_string()))?;
         response.map_err(|exception| {
+            if exception == ExceptionCode::ServerDeviceBusy {
+                return PlcError::Busy("exception 6".to_owned());
+            }
             PlcError::Rejected(format!(
                 "the registers from {address}: {exception}; check `trigger.base`, `trigger.unit` and `trigger.read_from`"
             ))
         })
     }
-}
 
-impl Words for Connection {
-    const IS_ATOMIC: bool = true;
-
-    async fn read(&mut self, address: u16, count: u16) -> Result<Vec<u16>, PlcError> {
-        let request = match self.read_from {
+    async fn read_table(
+        &mut self,
+        table: RegisterTable,
+        address: u16,
+        count: u16,
+    ) -> Result<Vec<u16>, PlcError> {
+        let request = match table {
             RegisterTable::Holding => Request::ReadHoldingRegisters(address, count),
             RegisterTable::Input => Request::ReadInputRegisters(address, count),
         };
@@ -52,6 +56,26 @@ impl Words for Connection {
                 Ok(values)
             }
             _ => Err(PlcError::Mismatch),
+        }
+    }
+}
+
+impl Words for Connection {
+    const IS_ATOMIC: bool = true;
+
+    async fn read(&mut self, address: u16, count: u16) -> Result<Vec<u16>, PlcError> {
+        self.read_table(self.read_from, address, count).await
+    }
+
+    async fn read_back(&mut self, address: u16, count: u16) -> Result<Vec<u16>, PlcError> {
+        self.read_table(RegisterTable::Holding, address, count).await
+    }
+
+    /// A WAGO controller responds to both functions from its program's outputs, and writes into its inputs.
+    async fn may_be_other_memory(&mut self, address: u16, words: &[u16]) -> Result<bool, PlcError> {
+        match self.read_table(RegisterTable::Input, address, words.len() as u16).await {
+            Err(PlcError::Rejected(_)) => Ok(false),
+            inputs => Ok(inputs? == words),
         }
     }
 

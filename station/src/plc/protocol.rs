@@ -11,6 +11,16 @@ pub(super) trait Words {
     async fn read(&mut self, address: u16, count: u16) -> Result<Vec<u16>, PlcError>;
 
     async fn write(&mut self, address: u16, values: &[u16]) -> Result<(), PlcError>;
+
+    /// As [`Self::read`], but from the table that [`Self::write`] writes.
+    async fn read_back(&mut self, address: u16, count: u16) -> Result<Vec<u16>, PlcError> {
+        self.read(address, count).await
+    }
+
+    /// Whether these `words`, which were just read back, may be other memory than a write would change.
+    async fn may_be_other_memory(&mut self, _address: u16, _words: &[u16]) -> Result<bool, PlcError> {
+        Ok(false)
+    }
 }
 
 /// Why a connection ended. The text follows "the PLC at …".
@@ -25,6 +35,11 @@ pub(super) enum PlcError {
     /// What it rejects, and which setting to check.
     #[error("rejects {0}")]
     Rejected(String),
+    /// With the PLC's code. The request itself may be right.
+    #[error(
+        "is busy ({0}); raise `trigger.poll`, or give the PLC fewer clients or more time for communication"
+    )]
+    Busy(String),
     #[error("sent a response that does not match the request")]
     Mismatch,
 }

@@ -17,14 +17,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(stream: TcpStream, db: u16, rack: u8, slot: u8) -> Result<Self, PlcError> {
+    pub(super) async fn open(
+        stream: TcpStream,
+        db: u16,
+        rack: u8,
+        slot: u8,
+        is_console: bool,
+    ) -> Result<Self, PlcError> {
         let mut this = Self { stream: BufReader::new(stream), session: Session::new(db) };
-        this.stream.write_all(&frame::connection_request(rack, slot)).await?;
+        this.stream.write_all(&frame::connection_request(rack, slot, is_console)).await?;
         // A CPU that is not at that slot closes the connection, or responds with a disconnect.
         if !this.packet().await.is_ok_and(|packet| frame::is_connection_confirm(&packet)) {
             return Err(PlcError::Rejected(format!(
                 "a connection to rack {rack}, slot {slot}; check `trigger.slot`, which is 1 for an S7-1200 or S7-1500 \
-                 and 2 for an S7-300, and that it has a free connection"
+                 and 2 for an S7-300, and that it has a free connection of the kind in `trigger.connection`"
             )));
         }
         let request = this.session.setup();

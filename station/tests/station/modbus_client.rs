@@ -8,7 +8,9 @@ use tokio::{
     time::timeout,
 };
 
-use lineside_station::{ErrorCode, Outcome, PlcClientConfig, Protocol, RegisterTable, TriggerConfig};
+use lineside_station::{
+    ErrorCode, Outcome, PlcClientConfig, Protocol, RegisterTable, S7Connection, TriggerConfig,
+};
 use lineside_testing::PATIENCE;
 
 use crate::harness::{LIMIT, PASS, TestStation, advance, with_stopped_clock};
@@ -21,24 +23,51 @@ struct Plc {
     stream: TcpStream,
     /// Trigger, acknowledge, part number.
     own: [u16; 3],
+    /// What a read of the station's registers returns.
+    shown: [u16; 12],
+    habit: Habit,
     /// Ready, busy, result, part number and error code of each write.
     writes: Vec<[u16; 5]>,
 }
 
+/// What the PLC does with the station's registers.
+#[derive(Clone, Copy, PartialEq)]
+enum Habit {
+    Plain,
+    RejectsReads,
+    /// Both functions read the same memory, which writes do not change.
+    OtherMemory,
+    /// Each read finds the next heartbeat of another station.
+    SecondWriter(u16),
+}
+
 async fn start(deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
+    start_with(modbus(RegisterTable::Holding), deadline, timeout).await
+}
+
+fn modbus(read_from: RegisterTable) -> Protocol {
+    Protocol::Modbus { unit: UNIT, read_from }
+}
+
+async fn start_with(protocol: Protocol, deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let client = PlcClientConfig {
         address,
-        protocol: Protocol::Modbus { unit: UNIT, read_from: RegisterTable::Holding },
+        protocol,
         base: BASE.into(),
         part_id: None,
         poll: Duration::from_millis(2),
         timeout,
+        read_back: true,
     };
     let test = TestStation::start(TriggerConfig::PlcClient(client), deadline).await;
     let stream = listener.accept().await.unwrap().0;
-    (test, Plc { listener, stream, own: [0; 3], writes: Vec::new() })
+    (test, Plc { listener, stream, own: [0; 3], shown: [0; 12], habit: Habit::Plain, writes: Vec::new() })
+}
+
+fn check(test: &TestStation) -> Option<&'static str> {
+    test.handle.status().plc.unwrap().check
 }
 
 /// Has the model pass the part, and waits until the station has the verdict.
@@ -55,16 +84,47 @@ impl Plc {
         assert_eq!(header[6], UNIT);
         let mut body = vec![0; usize::from(header[5]) - 1];
         self.stream.read_exact(&mut body).await.unwrap();
-        let response = if body == [3, 0, BASE, 0, 3] {
-            [&[3, 6], self.own.map(u16::to_be_bytes).as_flattened()].concat()
+        let response = if let [function @ (3 | 4), 0, first, 0, count] = body[..] {
+            self.read(function, (first - BASE).into(), count.into())
         } else {
             assert_eq!(body[..6], [16, 0, BASE + 10, 0, 12, 24]);
-            self.writes
-                .push(std::array::from_fn(|at| u16::from_be_bytes([body[6 + 2 * at], body[7 + 2 * at]])));
+            let words: [u16; 12] =
+                std::array::from_fn(|at| u16::from_be_bytes([body[6 + 2 * at], body[7 + 2 * at]]));
+            self.writes.push(*words.first_chunk().unwrap());
+            if self.habit != Habit::OtherMemory {
+                self.shown = words;
+            }
             body[..5].to_vec()
         };
         header[5] = response.len() as u8 + 1;
         [&header[..], &response].concat()
+    }
+
+    fn read(&mut self, function: u8, first: usize, count: usize) -> Vec<u8> {
+        if self.habit == Habit::RejectsReads && first + count > 10 {
+            return vec![function | 0x80, 2];
+        }
+        if let Habit::SecondWriter(heartbeat) = self.habit {
+            (self.shown[6], self.habit) = (heartbeat, Habit::SecondWriter(heartbeat + 1));
+        }
+        let shown = if function == 3 || self.habit == Habit::OtherMemory { self.shown } else { [0; 12] };
+        let words = [&self.own[..], &[0; 7], &shown].concat();
+        let bytes = words[first..first + count].iter().flat_map(|word| word.to_be_bytes());
+        [function, 2 * count as u8].into_iter().chain(bytes).collect()
+    }
+
+    async fn respond(&mut self) {
+        let response = self.receive().await;
+        self.stream.write_all(&response).await.unwrap();
+    }
+
+    async fn respond_until(&mut self, holds: impl Fn(&Self) -> bool) {
+        let serve = async {
+            while !holds(self) {
+                self.respond().await;
+            }
+        };
+        timeout(PATIENCE, serve).await.unwrap();
     }
 
     /// Responds until the station writes `expected`.
@@ -72,8 +132,7 @@ impl Plc {
         let before = self.writes.len();
         let serve = async {
             while self.writes[before..].last() != Some(&expected) {
-                let response = self.receive().await;
-                self.stream.write_all(&response).await.unwrap();
+                self.respond().await;
             }
         };
         let served = timeout(PATIENCE, serve).await;
@@ -192,5 +251,79 @@ async fn wrong_responses_are_problems() {
         plc.stream.write_all(&[&response[..5], &[length, UNIT], body].concat()).await.unwrap();
         test.until(|status| status.problems.iter().any(|problem| problem.contains(expected))).await;
         plc.reconnect().await;
+    }
+}
+
+#[tokio::test]
+async fn other_data_is_not_overwritten() {
+    for read_from in [RegisterTable::Holding, RegisterTable::Input] {
+        let (test, mut plc) = start_with(modbus(read_from), LIMIT, LIMIT).await;
+        plc.shown = [1570; 12];
+        plc.respond_until(|_| check(&test) == Some("foreign_data")).await;
+        assert!(plc.writes.is_empty() && test.handle.status().problems[0].contains("are [1570, 1570,"));
+        plc.shown = [0; 12];
+        plc.trigger(7).await;
+    }
+}
+
+#[tokio::test]
+async fn plc_that_does_not_return_the_stations_registers_gets_verdicts_and_a_warning() {
+    for read_from in [RegisterTable::Holding, RegisterTable::Input] {
+        for habit in [Habit::RejectsReads, Habit::OtherMemory] {
+            let (mut test, mut plc) = start_with(modbus(read_from), LIMIT, LIMIT).await;
+            (plc.habit, plc.shown) = (habit, [1570; 12]);
+            plc.trigger(7).await;
+            test.inference().await.respond(PASS);
+            plc.until([0, 0, 1, 7, 0]).await;
+            let status = test.handle.status();
+            assert!(status.warnings.iter().any(|warning| warning.contains("cannot check")), "{status:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn plc_that_closes_the_connection_at_the_read_back_is_used_without_it() {
+    let (_test, mut plc) = start(LIMIT, LIMIT).await;
+    for _ in 0..3 {
+        plc.respond().await;
+        plc.receive().await;
+        plc.reconnect().await;
+    }
+    plc.habit = Habit::RejectsReads;
+    plc.trigger(7).await;
+}
+
+#[tokio::test]
+async fn no_ok_is_written_beside_a_second_writer() {
+    for read_from in [RegisterTable::Holding, RegisterTable::Input] {
+        let (mut test, mut plc) = start_with(modbus(read_from), LIMIT, LIMIT).await;
+        plc.trigger(7).await;
+        let inference = test.inference().await;
+        plc.habit = Habit::SecondWriter(7000);
+        // If the station is paused meanwhile, it leaves the registers to the other one.
+        plc.respond_until(|_| matches!(check(&test), Some("second_writer" | "taken"))).await;
+        inference.respond(PASS);
+        plc.respond_until(|plc| {
+            plc.writes.last() == Some(&[0, 0, 3, 7, 20]) || check(&test) == Some("taken")
+        })
+        .await;
+        assert!(!plc.ever_saw_ok());
+        assert!(test.handle.status().problems.iter().any(|problem| problem.contains("`trigger.base`")));
+    }
+}
+
+#[tokio::test]
+async fn s7_asks_for_a_programming_console_only_after_a_rejection_or_by_its_setting() {
+    for (connection, kinds) in
+        [(S7Connection::Auto, [2, 1]), (S7Connection::Op, [2, 2]), (S7Connection::Pg, [1, 1])]
+    {
+        let (_test, mut plc) =
+            start_with(Protocol::S7 { db: 7, rack: 0, slot: 2, connection }, LIMIT, LIMIT).await;
+        for kind in kinds {
+            let mut request = [0; 22];
+            plc.stream.read_exact(&mut request).await.unwrap();
+            assert_eq!(request[18..], [0xc2, 2, kind, 2]);
+            plc.reconnect().await;
+        }
     }
 }

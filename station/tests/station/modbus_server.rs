@@ -113,6 +113,22 @@ async fn requests_outside_the_map_change_nothing() {
 }
 
 #[tokio::test]
+async fn rejected_write_is_a_problem_until_writes_succeed() {
+    let test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
+    let mut plc = Plc::connect(&test).await;
+    let is_shown = || {
+        let words = "it writes 100 to 103, and may write 100 to 102 and read 100 to 121";
+        test.handle.status().problems.iter().any(|problem| problem.contains(words))
+    };
+    assert!(plc.0.write_multiple_registers(BASE, &[0; 4]).await.unwrap().is_err());
+    plc.read().await;
+    advance(LIMIT / 2).await;
+    assert!(is_shown());
+    plc.write([0; 3]).await;
+    assert!(!is_shown());
+}
+
+#[tokio::test]
 async fn host_that_is_not_listed_is_rejected_and_named() {
     let test = start("127.0.0.1:0", "127.0.0.2", LIMIT).await;
     assert!(is_closed(&mut open(&test).await).await);

@@ -49,6 +49,7 @@ const fn remedy(code: ErrorCode) -> &'static str {
             "have the PLC set the recipe before the trigger, or add its number to `recipes`"
         }
         ErrorCode::NoModel => "teach or choose a model on the station's page, or set `model`",
+        ErrorCode::SecondWriter => "stop one of the two stations, or give it registers of its own",
     }
 }
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use lineside_station::{
-    ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable, StationConfig,
-    TriggerConfig,
+    ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable, S7Connection,
+    StationConfig, TriggerConfig,
 };
 use lineside_wire::TriggerKind;
 
@@ -30,11 +30,13 @@ pub(crate) struct TriggerTable {
     db: Option<u16>,
     rack: u8,
     slot: Option<u8>,
+    connection: S7Connection,
     base: u16,
     part_id_length: u8,
     part_id_byte_order: Option<ByteOrder>,
     poll: Duration,
     timeout: Duration,
+    read_back: bool,
 }
 
 impl Table for TriggerTable {
@@ -66,6 +68,9 @@ impl Table for TriggerTable {
         "S7: the CPU's rack."
         slot: "a whole number, or \"auto\"";
         "EtherNet/IP and S7: the CPU's slot. \"auto\" is 0 for EtherNet/IP and 1 for S7."
+        connection: "\"op\", \"pg\" or \"auto\"";
+        "S7: connect as an operator panel or as a programming console. \"auto\" is a panel, and a console if
+        the CPU rejects that."
         base: "a register address, counted from 0";
         "The station's first register, array element or word of the data block."
         part_id_length: "a whole number from 0 to 32";
@@ -78,6 +83,9 @@ impl Table for TriggerTable {
         timeout: "a duration from 10ms to 60s";
         "Longest time for one request to or from a PLC. For a server, a new connection after so long a
         silence is a reconnection."
+        read_back: "true or false";
+        "Clients: read the station's own registers, so that it overwrites no other data and notices a second
+        writer. Turn it off only for a PLC that returns other memory there."
     };
 
     fn blank() -> Self {
@@ -93,11 +101,13 @@ impl Table for TriggerTable {
             db: None,
             rack: 0,
             slot: None,
+            connection: S7Connection::Auto,
             base: 0,
             part_id_length: 0,
             part_id_byte_order: None,
             poll: Duration::from_millis(10),
             timeout: Duration::from_secs(1),
+            read_back: true,
         }
     }
 
@@ -141,13 +151,27 @@ impl TriggerTable {
 /// For a table without a [`TriggerTable::mismatch`], in which only one kind's required keys are set.
 impl From<TriggerTable> for TriggerConfig {
     fn from(table: TriggerTable) -> Self {
-        let TriggerTable { allow, unit, read_from, rack, slot, base, poll, timeout, .. } = table;
+        let TriggerTable {
+            allow,
+            unit,
+            read_from,
+            rack,
+            slot,
+            connection,
+            base,
+            poll,
+            timeout,
+            read_back,
+            ..
+        } = table;
         // The order in which each family keeps the two bytes of a word, and so copies a text into words.
         let (protocol, native_order) = match (table.tag, table.db) {
             (Some(tag), _) => {
                 (Protocol::EtherNetIp { tag, slot: slot.unwrap_or(0) }, ByteOrder::LittleEndian)
             }
-            (_, Some(db)) => (Protocol::S7 { db, rack, slot: slot.unwrap_or(1) }, ByteOrder::BigEndian),
+            (_, Some(db)) => {
+                (Protocol::S7 { db, rack, slot: slot.unwrap_or(1), connection }, ByteOrder::BigEndian)
+            }
             (None, None) => (Protocol::Modbus { unit, read_from }, ByteOrder::BigEndian),
         };
         let (length, byte_order) = (table.part_id_length, table.part_id_byte_order.unwrap_or(native_order));
@@ -157,9 +181,15 @@ impl From<TriggerTable> for TriggerConfig {
             (_, Some(listen), _) => {
                 Self::ModbusServer(ModbusServerConfig { listen, allow, base, part_id, timeout })
             }
-            (.., Some(address)) => {
-                Self::PlcClient(PlcClientConfig { address, protocol, base, part_id, poll, timeout })
-            }
+            (.., Some(address)) => Self::PlcClient(PlcClientConfig {
+                address,
+                protocol,
+                base,
+                part_id,
+                poll,
+                timeout,
+                read_back,
+            }),
             (None, None, None) => Self::Call {},
         }
     }
@@ -179,13 +209,21 @@ impl From<TriggerConfig> for TriggerTable {
             TriggerConfig::ModbusServer(ModbusServerConfig { listen, allow, base, timeout, .. }) => {
                 Self { listen: Some(listen), allow, base, timeout, ..blank }
             }
-            TriggerConfig::PlcClient(PlcClientConfig { address, protocol, base, poll, timeout, .. }) => {
-                let client = Self { address: Some(address), base, poll, timeout, ..blank };
+            TriggerConfig::PlcClient(PlcClientConfig {
+                address,
+                protocol,
+                base,
+                poll,
+                timeout,
+                read_back,
+                ..
+            }) => {
+                let client = Self { address: Some(address), base, poll, timeout, read_back, ..blank };
                 match protocol {
                     Protocol::Modbus { unit, read_from } => Self { unit, read_from, ..client },
                     Protocol::EtherNetIp { tag, slot } => Self { tag: Some(tag), slot: Some(slot), ..client },
-                    Protocol::S7 { db, rack, slot } => {
-                        Self { db: Some(db), rack, slot: Some(slot), ..client }
+                    Protocol::S7 { db, rack, slot, connection } => {
+                        Self { db: Some(db), rack, slot: Some(slot), connection, ..client }
                     }
                 }
             }

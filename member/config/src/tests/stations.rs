@@ -46,7 +46,7 @@ fn every_kind_of_trigger_is_shown_as_it_is_read() {
             "ethernet-ip",
             "address = 'plc'\ntag = 'Line'\nslot = 2\npart_id_length = 9\npart_id_byte_order = 'big-endian'",
         ),
-        ("s7", "address = 'plc'\ndb = 7\nrack = 1\nslot = 2\nbase = 4"),
+        ("s7", "address = 'plc'\ndb = 7\nrack = 1\nslot = 2\nconnection = 'pg'\nbase = 4\nread_back = false"),
     ] {
         let loaded = read(&with_camera(&format!("[stations.trigger]\nkind = '{kind}'\n{keys}"))).unwrap();
         assert_eq!(loaded.config.stations[0].trigger.kind(), kind);

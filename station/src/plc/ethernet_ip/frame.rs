@@ -124,6 +124,8 @@ impl Session {
             status if command == REGISTER_SESSION => Err(PlcError::Rejected(format!(
                 "a session (status {status:#x}); it may have no free connection"
             ))),
+            // "Insufficient memory".
+            2 => Err(PlcError::Busy("status 0x2".to_owned())),
             status => {
                 Err(self.rejected(&format!("status {status:#x}; check `trigger.tag` and `trigger.slot`")))
             }
@@ -147,6 +149,9 @@ impl Session {
             {
                 let code = extended
                     .map_or(format!("{status:#04x}"), |extended| format!("{status:#04x}/{extended:#06x}"));
+                if is_busy(status, extended) {
+                    return Err(PlcError::Busy(format!("status {code}")));
+                }
                 Err(self.rejected(&format!("status {code}; {}", remedy(status, extended))))
             }
             Some(_) | None => Err(PlcError::Mismatch),
@@ -156,6 +161,11 @@ impl Session {
     fn rejected(&self, why: &str) -> PlcError {
         PlcError::Rejected(format!("the tag {} in slot {}: {why}", self.tag, self.slot))
     }
+}
+
+/// The controller lacks a resource, or its connection manager a buffer.
+fn is_busy(status: u8, extended: Option<u16>) -> bool {
+    matches!((status, extended), (0x02, _) | (0x01, Some(0x0301)))
 }
 
 fn remedy(status: u8, extended: Option<u16>) -> &'static str {
@@ -217,6 +227,8 @@ mod tests {
             (&[0xcc, 0, 0x0f, 0], "External Access to Read/Write"),
             (&[0xcc, 0, 0xff, 1, 0x05, 0x21], "too short"),
             (&[0xd2, 0, 0x01, 1, 0x12, 0x03, 1, 0], "controller's slot"),
+            (&[0xcc, 0, 0x02, 0], "is busy (status 0x02)"),
+            (&[0xd2, 0, 0x01, 1, 0x01, 0x03, 1, 0], "is busy (status 0x01/0x0301)"),
             (&[0xcc, 0, 0, 0, 0xc4, 0, 1, 0, 0, 0], "array of INT"),
             (&[0xcd, 0, 0, 0], "does not match"),
         ] {

@@ -102,6 +102,14 @@ impl Operation {
     }
 }
 
+/// Whether a request writes, also with a function that is not supported.
+pub(super) fn is_write(body: &[u8]) -> bool {
+    matches!(
+        body,
+        [5 | WRITE_SINGLE_REGISTER | 15 | WRITE_MULTIPLE_REGISTERS | 22 | READ_WRITE_MULTIPLE_REGISTERS, ..]
+    )
+}
+
 fn pair(data: &[u8]) -> Option<(u16, u16)> {
     let &[a, b, c, d] = data else { return None };
     Some((u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])))

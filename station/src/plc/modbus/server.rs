@@ -20,7 +20,7 @@ use tokio::{
 use lineside_station_machine::{Input, PlcSignals};
 use tracing::Instrument;
 
-use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation};
+use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation, is_write};
 use crate::{
     config::ModbusServerConfig,
     plc::Link,
@@ -156,16 +156,64 @@ impl Server {
             }
             let exchange = async {
                 stream.read_exact(&mut header[received..]).await?;
-                let header =
-                    Header::parse(header).ok_or_else(|| io::Error::other("not a Modbus TCP request"))?;
+                let Some(header) = Header::parse(header) else {
+                    self.reject(
+                        peer,
+                        false,
+                        "it is not Modbus TCP; check the PLC's protocol, which must not be RTU",
+                    );
+                    return Err(io::Error::other("not a Modbus TCP request"));
+                };
                 let body = &mut body[..header.body_bytes];
                 stream.read_exact(body).await?;
                 activity.send_replace(Instant::now());
                 let result = self.execute(body, peer).await;
+                match result.as_ref().err().and_then(|&exception| self.explain(body, exception)) {
+                    Some(why) => self.reject(peer, is_write(body), &why),
+                    None => self.link.status.send_modify(|status| status.accept(is_write(body))),
+                }
                 stream.write_all(&header.respond(body, result)).await
             };
             timeout(self.config.timeout, exchange).await??;
         }
+    }
+
+    fn reject(&self, peer: IpAddr, is_write: bool, why: &str) {
+        let problem = format!("the PLC at {peer} has sent a request that the station rejects: {why}");
+        self.link.status.send_modify(|status| status.reject(problem, is_write, Instant::now()));
+    }
+
+    /// What is wrong with the request `body`, if the PLC is the cause.
+    fn explain(&self, body: &[u8], exception: Exception) -> Option<String> {
+        let function = body.first()?;
+        let span = |range: Range<usize>| format!("{} to {}", range.start, range.end - 1);
+        let mapped = |offsets: Range<u16>| {
+            let base = usize::from(self.config.base);
+            span(base + usize::from(offsets.start)..base + usize::from(offsets.end))
+        };
+        Some(match exception {
+            Exception::IllegalFunction => {
+                format!(
+                    "function {function} is not supported; use holding registers, with function 3, 6, 16 or 23"
+                )
+            }
+            Exception::IllegalDataValue => format!("function {function} has an invalid quantity or length"),
+            Exception::IllegalDataAddress => {
+                let Operation { write, read } = Operation::parse(body).ok()?;
+                let write = write.map(|(at, values)| format!("writes {}", span(at..at + values.len())));
+                let read = read.map(|read| format!("reads {}", span(read)));
+                let asked: Vec<_> = write.into_iter().chain(read).collect();
+                let ranges = self.link.map.plc_ranges().into_iter().filter(|range| !range.is_empty());
+                format!(
+                    "it {}, and may write {} and read {}, counted from 0; check the PLC's addresses, `trigger.base`, \
+                     `recipes` and `trigger.part_id_length`",
+                    asked.join(" and "),
+                    ranges.map(mapped).collect::<Vec<_>>().join(" or "),
+                    mapped(0..self.link.map.length()),
+                )
+            }
+            Exception::ServerDeviceFailure => return None,
+        })
     }
 
     /// Forgets the trigger if its PLC was away. A new connection alone is no absence: some PLCs open one per request.

@@ -18,6 +18,10 @@ const CONNECTION_CONFIRM: u8 = 0xd0;
 const DATA: u8 = 0xf0;
 const LAST_FRAGMENT: u8 = 0x80;
 
+/// The first byte of the CPU's access point.
+const PROGRAMMING_CONSOLE: u8 = 1;
+const OPERATOR_PANEL: u8 = 2;
+
 const PROTOCOL: u8 = 0x32;
 const JOB: u8 = 1;
 /// A response that is only an error, and one with parameters.
@@ -43,9 +47,10 @@ pub(super) fn packet_bytes(header: [u8; HEADER_BYTES]) -> Option<usize> {
     usize::from(length).checked_sub(HEADER_BYTES).filter(|_| length <= 2 * PDU_BYTES)
 }
 
-pub(super) fn connection_request(rack: u8, slot: u8) -> Vec<u8> {
+pub(super) fn connection_request(rack: u8, slot: u8, is_console: bool) -> Vec<u8> {
+    let kind = if is_console { PROGRAMMING_CONSOLE } else { OPERATOR_PANEL };
     // Packets of up to 1024 bytes, our access point, and the CPU's.
-    let parameters = [0xc0, 1, 10, 0xc1, 2, 1, 0, 0xc2, 2, 1, rack << 5 | slot];
+    let parameters = [0xc0, 1, 10, 0xc1, 2, 1, 0, 0xc2, 2, kind, rack << 5 | slot];
     packet(&[&[17, CONNECTION_REQUEST, 0, 0, 0, 1, 0][..], &parameters].concat())
 }
 
