@@ -9,7 +9,7 @@ const KINDS = [
   ["model", /^no node serves its model (\S+):/],
   ["camera", /^the camera/],
   ["plc", /^(?:the PLC at|no PLC is connected|cannot listen on)/],
-  ["settings", /^(?:its model|it has a region|its member|no member is called|several members)/],
+  ["settings", /^(?:its model|its registers|it has a region|its member|no member is called|several members)/],
   ["untaught", /^the last inspection ended with error 19:/],
   ["image", /^the last inspection ended with error 17:/],
   ["recipe", /^the last inspection ended with error 18:/],

@@ -2,15 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
 use lineside_member::{ApplyError, SettingsPush};
+use lineside_station::{Block, StationConfig};
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep};
-use serde::Serialize;
+use serde::{Deserialize as _, Serialize};
+use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep};
 
 use super::rolling::{Rolling, is_well};
@@ -19,6 +21,7 @@ use crate::{
         connect::{ConnectArgs, label, not_answered, runtime},
         drain::Operator,
         passphrase::PassphraseArgs,
+        stations,
     },
     config::{BrokerChange, REPLACES_ALL, load_file},
     exit::{Exit, Failure, Outcome},
@@ -155,6 +158,7 @@ pub(in crate::commands) async fn push(
         output::note(format_args!("{} is away ({}), and {outcome}", label(rows, row), row.state));
     }
     let checked = check_all(&push, rows, &members).await?;
+    Box::pin(check_blocks(client, rows, &members, text)).await?;
     for row in members.iter().filter(|row| checked.get(&row.node).is_some_and(replaces_all_brokers)) {
         output::note(format_args!(
             "warning: {} runs an earlier release, which stops every [[brokers]] table that is not in this file",
@@ -335,6 +339,45 @@ async fn check_all(
     }
     let what = "nothing was changed: the settings cannot be used everywhere";
     Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "fix them, or choose members with --to LABEL"))
+}
+
+/// Compares the pushed stations with those of the members that the push leaves out. The others have done so themselves.
+async fn check_blocks(
+    client: &Client,
+    rows: &[MemberRow],
+    members: &[&MemberRow],
+    text: &str,
+) -> Result<(), Failure> {
+    let is_meant =
+        |member: &str| members.iter().any(|row| row.name == member || row.node.to_string() == member);
+    let loaded = load_file(Path::new("pushed.toml"), text.as_bytes());
+    let mut pushed = loaded.map(|loaded| loaded.config.stations).unwrap_or_default();
+    pushed.retain(|station| station.trigger.block().is_some() && is_meant(&station.member));
+    if pushed.is_empty() || members.len() == rows.len() {
+        return Ok(());
+    }
+    let mut running = stations::known(client).await.stations;
+    running.retain(|row| !row.get("member").and_then(Value::as_str).is_some_and(is_meant));
+    let Some(why) = pushed.iter().find_map(|station| running.iter().find_map(|row| overlap(station, row)))
+    else {
+        return Ok(());
+    };
+    let what = "nothing was changed: two stations would write the same registers";
+    Err(Failure::new(
+        Exit::Config,
+        what,
+        why,
+        "correct the station's trigger, or remove the other station first",
+    ))
+}
+
+/// Why a station cannot run beside the one in this row of `stations.list`.
+fn overlap(station: &StationConfig, row: &Map<String, Value>) -> Option<String> {
+    let block = Block::deserialize(row.get("plc")?.get("block")?).ok()?;
+    // As JSON, so that another machine's text cannot control the terminal.
+    let (name, member) = (row.get("name")?, row.get("member")?);
+    let overlaps = station.trigger.block()?.overlaps(&block);
+    overlaps.then(|| format!("station {} overlaps station {name} on {member} in the same PLC", station.name))
 }
 
 /// A member's mistakes. One that does not know routes would blame a file that this command has found valid.

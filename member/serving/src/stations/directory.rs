@@ -32,6 +32,7 @@ use tokio::{
 use super::{
     cameras::Cameras,
     metrics::{Snapshot, Tally},
+    overlaps,
     placement::place,
     problems,
 };
@@ -146,6 +147,11 @@ impl Directory {
         Arc::clone(&self.settings.borrow())
     }
 
+    /// Whether this member was revoked. It then hears of no push, so its stations may be running elsewhere.
+    pub(super) fn is_revoked(&self) -> bool {
+        self.cluster_state.is_revoked(self.local.state().node) || self.mesh.is_rejected_as_revoked()
+    }
+
     /// Returns the stations of the settings here whose member responds, and does not list them.
     pub(super) async fn missing_elsewhere(&self) -> BTreeSet<String> {
         let (config, roster, own) = (self.config(), self.cluster_state.roster(), self.local.state().node);
@@ -161,6 +167,16 @@ impl Directory {
             Some(names)
         });
         join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Returns the stations here whose registers overlap those of another member's, each with its problem.
+    pub(super) async fn overlaps_here(&self) -> BTreeSet<(String, String)> {
+        if self.stations().values().all(|local| local.handle.config().trigger.block().is_none()) {
+            return BTreeSet::new();
+        }
+        let all = self.list_all(Instant::now() + LIST_TIMEOUT).await.stations;
+        let problem = |row: &Row| Some((text(row, "name").to_owned(), overlaps::problem(row, &all)?));
+        self.rows_here().iter().filter_map(problem).collect()
     }
 
     fn rows_here(&self) -> Vec<Row> {
@@ -201,11 +217,18 @@ impl Directory {
                 Ok(None) | Err(_) => list.unreachable.push(other.name),
             }
         }
+        let found: Vec<_> = list.stations.iter().map(|row| overlaps::problem(row, &list.stations)).collect();
+        for (row, problem) in list.stations.iter_mut().zip(found) {
+            if let Some(Value::Array(problems)) = row.get_mut("problems") {
+                problems.extend(problem.map(Value::String));
+            }
+        }
         for station in &self.config().stations {
             if find(&list.stations, &station.name).is_some() {
                 continue;
             }
             let problem = match place(&station.member, roster.rows()) {
+                _ if self.is_revoked() => problems::REVOKED.to_owned(),
                 Err(problem) => problem,
                 Ok(_) if !self.cluster_state.is_complete() => "this gateway is starting".to_owned(),
                 Ok(row) if list.unreachable.contains(&row.name) => {

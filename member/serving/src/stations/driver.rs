@@ -11,6 +11,7 @@ use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_gateway::GatewayRpc;
 use lineside_station::{Station, StationConfig};
+use lineside_wire::{MemberRow, Standing};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +31,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which other members are asked whether they run what the settings here say. A push takes less.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Most checks for which a member that has just started waits for the pushes that it missed.
+const CATCH_UP_CHECKS_MAX: u32 = 10;
+
 pub struct Driver {
     pub directory: Arc<Directory>,
     pub discovery: Discovery,
@@ -42,25 +46,32 @@ pub struct Driver {
 /// By name, each with the settings that it was started with.
 type Running = BTreeMap<String, (StationConfig, Station)>;
 
+/// What the other members' lists of stations show.
+#[derive(Default)]
+struct Survey {
+    /// The stations that their members do not run.
+    missing: BTreeSet<String>,
+    /// The stations here that share registers with another, each with its problem.
+    overlaps: BTreeSet<(String, String)>,
+}
+
 impl Driver {
     /// Runs until the member is `closing`, and then stops its stations.
     pub async fn run(self, closing: CancellationToken) {
-        let (found, missing) = watch::channel(BTreeSet::new());
+        let (found, survey) = watch::channel(Survey::default());
         tokio::select! {
-            () = self.supervise(&closing, &missing) => {}
+            () = self.supervise(&closing, &survey) => {}
             () = self.survey(&found) => {}
         }
     }
 
-    async fn supervise(&self, closing: &CancellationToken, missing: &watch::Receiver<BTreeSet<String>>) {
+    async fn supervise(&self, closing: &CancellationToken, survey: &watch::Receiver<Survey>) {
+        closing.run_until_cancelled(self.catch_up()).await;
         let mut running = Running::new();
         let mut settings = self.directory.settings.clone();
         while !closing.is_cancelled() {
-            // Before that, a second member with the same name may be unknown.
-            if self.directory.cluster_state.is_complete() {
-                self.reconcile(&mut running, &self.wanted()).await;
-                self.report(&missing.borrow());
-            }
+            self.reconcile(&mut running, &self.wanted()).await;
+            self.report(&survey.borrow());
             self.directory.cameras.release_idle().await;
             tokio::select! {
                 () = sleep(CHECK_INTERVAL) => {}
@@ -72,7 +83,36 @@ impl Driver {
         self.directory.cameras.release_all().await;
     }
 
+    /// Waits until this member knows what has changed while it was off, as far as any other member responds.
+    async fn catch_up(&self) {
+        // Before that, a second member with the same name may be unknown.
+        while !self.directory.cluster_state.is_complete() {
+            sleep(CHECK_INTERVAL).await;
+        }
+        // A push may have moved a station elsewhere.
+        for _ in 0..CATCH_UP_CHECKS_MAX {
+            if !self.lacks_pushes() {
+                return;
+            }
+            sleep(2 * CHECK_INTERVAL).await;
+        }
+    }
+
+    fn lacks_pushes(&self) -> bool {
+        let own = self.directory.local.state();
+        let own_digest = own.settings.unwrap_or_default().digest;
+        let is_present =
+            |row: &&MemberRow| row.node != own.node && row.state.parse().is_ok_and(Standing::is_present);
+        let roster = self.directory.cluster_state.roster();
+        let mut others =
+            roster.rows().iter().filter(is_present).filter_map(|row| row.member.as_ref()?.settings);
+        others.any(|other| ![0, own_digest].contains(&other.digest))
+    }
+
     fn wanted(&self) -> Vec<StationConfig> {
+        if self.directory.is_revoked() {
+            return Vec::new();
+        }
         let (config, roster) = (self.directory.config(), self.directory.cluster_state.roster());
         let own = self.directory.local.state().node;
         let is_here =
@@ -127,8 +167,7 @@ impl Driver {
         }
     }
 
-    /// `missing` are the stations that their members do not run.
-    fn report(&self, missing: &BTreeSet<String>) {
+    fn report(&self, Survey { missing, overlaps }: &Survey) {
         let Self { directory, discovery, gateway, .. } = self;
         let (config, roster) = (directory.config(), directory.cluster_state.roster());
         let mut diagnostics = Vec::new();
@@ -150,8 +189,14 @@ impl Driver {
                         diagnostics.extend(
                             status.warnings.iter().map(|warning| problems::warning(station, warning)),
                         );
-                        status.problems
+                        let overlaps = overlaps.iter().filter(|(name, _)| *name == station.name);
+                        status
+                            .problems
+                            .into_iter()
+                            .chain(overlaps.map(|(_, problem)| problem.clone()))
+                            .collect()
                     }
+                    (None, _) if directory.is_revoked() => vec![problems::REVOKED.to_owned()],
                     (None, Err(problem)) => vec![problem],
                     (None, Ok(_)) if missing.contains(&station.name) => {
                         vec![problems::not_configured(station)]
@@ -173,15 +218,20 @@ impl Driver {
         }
     }
 
-    /// Finds the stations whose members have other settings than this one. Never returns.
-    async fn survey(&self, found: &watch::Sender<BTreeSet<String>>) {
-        let mut before = BTreeSet::new();
+    /// Compares the stations here with those that the other members list. Never returns.
+    async fn survey(&self, found: &watch::Sender<Survey>) {
+        let mut before = Survey::default();
         loop {
             sleep(SURVEY_INTERVAL).await;
-            let now = self.directory.missing_elsewhere().await;
-            // Twice in a row: a member that has just started has not started its stations yet.
-            found.send_replace(&now & &before);
-            before = now;
+            let missing = self.directory.missing_elsewhere().await;
+            let overlaps = self.directory.overlaps_here().await;
+            // Twice in a row: a member that has just started has not started its stations yet, and one that is moved
+            // runs twice for a moment.
+            found.send_replace(Survey {
+                missing: &missing & &before.missing,
+                overlaps: &overlaps & &before.overlaps,
+            });
+            before = Survey { missing, overlaps };
         }
     }
 }

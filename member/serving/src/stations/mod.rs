@@ -7,7 +7,7 @@
 //! any gateway ─► directory ─► the station here, or `stations.forward` to its member
 //! ```
 //!
-//! `placement`, `problems` and `region` are pure. `cameras` serves a CA host while a station is commissioned.
+//! `overlaps`, `placement`, `problems` and `region` are pure. `cameras` serves a CA host while a station is commissioned.
 
 pub mod cameras;
 mod directory;
@@ -15,6 +15,7 @@ mod driver;
 mod inspector;
 mod metrics;
 mod observer;
+mod overlaps;
 pub(crate) mod placement;
 pub(crate) mod problems;
 mod region;

@@ -9,6 +9,10 @@ use lineside_wire::{
 /// Longest message, in characters: it can quote a camera, and travels with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
 
+/// The problem of every station in a revoked member's settings.
+pub(super) const REVOKED: &str =
+    "this member was revoked, and runs no station: join it again with a new identity";
+
 /// The diagnostic for one problem. Every member words it alike, so that `status` lists it once.
 pub(super) fn diagnostic(station: &StationConfig, problem: &str) -> Diagnostic {
     Diagnostic {
