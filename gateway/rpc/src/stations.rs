@@ -13,7 +13,7 @@ use lineside_gateway_core::{
     errors::{Rejection, shown_name},
     gateway::shared::Shared,
     request_context::RequestContext,
-    transport::response::HttpResponse,
+    transport::{headers, query::query_pairs, response::HttpResponse},
 };
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
@@ -217,11 +217,27 @@ pub fn answer_trigger<'a>(
                 "the body must be empty, or JSON such as {{\"part\":\"4711\",\"recipe\":2}}: {error}"
             ))
         })?;
+        let mut part = part_with_query(part, ctx.head.uri.query().unwrap_or_default())?;
+        if part.is_none() {
+            part = headers::part(&ctx.head.headers)?.map(Part::Text);
+        }
         let _permit = ctx.enter()?;
         let result =
             trigger(shard, ctx.caller, TriggerParams { station, part, recipe }).await.map_err(rejection)?;
         Ok(HttpResponse::json(StatusCode::OK, &result))
     })
+}
+
+/// The part number of a trigger's body, or of `?part=`.
+fn part_with_query(mut part: Option<Part>, query: &str) -> Result<Option<Part>, Rejection> {
+    for (_, value) in query_pairs(query).filter(|(name, _)| name == "part") {
+        let number = headers::part_number(value.trim())?;
+        if part.is_some_and(|other| String::from(other) != number) {
+            return Err(Rejection::bad_request("part is given twice, with different values"));
+        }
+        part = Some(Part::Text(number));
+    }
+    Ok(part)
 }
 
 /// `GET /v1/stations/{station}/image`.

@@ -141,6 +141,28 @@ async fn a_part_is_a_number_or_a_text_and_any_other_body_is_rejected() {
 }
 
 #[tokio::test]
+async fn a_part_number_comes_from_the_body_the_query_or_else_the_header() {
+    let gate = Gate::open();
+    let _press = Press::at(&gate);
+    for (query, header, body, expected) in [
+        ("?part=SN%2F1", "h", "", Some("SN/1")),
+        ("?part=7", "h", r#"{"part":7}"#, Some("7")),
+        ("", "h", r#"{"part":7}"#, Some("7")),
+        ("", "h", "{}", Some("h")),
+        ("?part=8", "h", r#"{"part":7}"#, None),
+        ("?part=7&part=8", "h", "", None),
+        ("?part=", "h", "", None),
+        ("", "", "", None),
+        ("", "h", "part=7", None),
+    ] {
+        let (path, headers) = (format!("/v1/stations/press/trigger{query}"), [("X-Lineside-Part", header)]);
+        let reply = gate.caller().await.post_with(&path, &headers, body.to_owned()).await;
+        assert_eq!(reply.status, if expected.is_some() { 200 } else { 400 }, "{query} {header} {body}");
+        assert_eq!(reply.json()["part"].as_str(), expected);
+    }
+}
+
+#[tokio::test]
 async fn the_live_image_needs_the_right_to_the_stations_records() {
     let (gate, office) = (Gate::open(), Office::new());
     let _press = Press::at(&gate);

@@ -31,6 +31,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
          never retried.",
     )
     .needs(Permission::Infer)
+    .with(&["Part", "PartHeader"])
     .may_take(&[(JSON, "Trigger")])
     .gives(&[(JSON, "Inspection")])
     .refuses(&[404, 409, 502, 503]),
