@@ -7,7 +7,7 @@ use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
 use toml::{Spanned, de::DeValue};
 
-use super::{error::Mistake, setting::Raw};
+use super::{error::Mistake, keys::is_name, setting::Raw};
 use crate::{origin::Origin, setting::raw_spanned};
 
 /// The top-level arrays of tables, each with the key that identifies a table.
@@ -29,6 +29,9 @@ const INLINE_CREDENTIALS: [&str; 4] = ["key", "api_key", "token", "password"];
 
 /// Most edits between an unknown name and the one that is suggested.
 pub(super) const EDITS_MAX: usize = 2;
+
+/// Most entries of a key's table among which the invalid one is looked for. Each is checked with all before it.
+const ENTRIES_CHECKED_MAX: usize = 128;
 
 /// What is wrong with a table as a whole, and what to do.
 pub(super) type Problem = (String, &'static str);
@@ -162,7 +165,12 @@ impl Reader<'_> {
                 self.not_allowed::<T>(section);
                 return Vec::new();
             }
+            let told = self.mistakes.len();
             let table = self.table(entry, T::blank(), &tables);
+            // A line is of little use in a pushed file, which was merged with others.
+            if let Some(id) = id_of::<T>(entry).filter(|id| is_name(id)) {
+                self.mistakes[told..].iter_mut().for_each(|mistake| name_table(mistake, id));
+            }
             self.origins.insert(path(&table), (self.place)(entry.span()));
             tables.push(table);
         }
@@ -258,8 +266,40 @@ fn set<T: Table>(
     if (key.set)(table, &raw) {
         return None;
     }
+    if let Some(entry) = invalid_entry(key, value) {
+        let why = format!("the entry {entry:?} of {name} is invalid: expected {}", key.allowed);
+        let key = format!("{}.{name}", T::SECTION);
+        return Some(Mistake::Conflict { place, key, why, remedy: "correct or remove that entry" });
+    }
     let value = if UNQUOTED.contains(&name) { "the given value".to_owned() } else { raw.describe() };
     Some(Mistake::NotAllowed { place, key: format!("{}.{name}", T::SECTION), value, allowed: key.allowed })
+}
+
+/// For a key that takes a table of texts: the first entry that is no text, or with which the table is rejected.
+fn invalid_entry<T: Table>(key: &TableKey<T>, value: &Item<'_>) -> Option<String> {
+    let DeValue::Table(entries) = value.get_ref() else { return None };
+    let mut texts = Vec::new();
+    let takes = |texts: &[(String, String)]| (key.set)(&mut T::blank(), &Raw::Table(texts.to_vec()));
+    if !takes(&texts) {
+        return None;
+    }
+    entries.iter().take(ENTRIES_CHECKED_MAX).find_map(|(name, value)| {
+        let (name, text) = (name.get_ref().to_string(), value.get_ref().as_str());
+        texts.extend(text.map(|text| (name.clone(), text.to_owned())));
+        (text.is_none() || !takes(&texts)).then_some(name)
+    })
+}
+
+/// Adds the name of the top-level table that a mistake is in.
+fn name_table(mistake: &mut Mistake, id: &str) {
+    match mistake {
+        // Most problems of a whole table name it already.
+        Mistake::Conflict { why, .. } if why.split([' ', ':', ',']).any(|word| word == id) => {}
+        Mistake::Conflict { why: text, .. }
+        | Mistake::NotAllowed { value: text, .. }
+        | Mistake::UnknownKey { key: text, .. } => *text = format!("{text} (in {id:?})"),
+        Mistake::Syntax { .. } | Mistake::Unreadable { .. } => {}
+    }
 }
 
 fn unknown<T: Table>(name: &str, place: Origin) -> Mistake {

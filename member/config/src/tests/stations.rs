@@ -99,6 +99,21 @@ fn a_mistake_names_its_key() {
 }
 
 #[test]
+fn a_mistake_names_its_station_and_its_entry() {
+    for (keys, words) in [
+        ("recipes = { 1 = 'a', red = 'b' }", "the entry \"red\" of recipes"),
+        ("recipes = { 1 = 'a', 2 = 'no name' }", "the entry \"2\" of recipes"),
+        ("recipes = { 1 = 'a', 3 = 7 }", "the entry \"3\" of recipes"),
+        ("deadline = { a = '1s' }", "stations.deadline cannot be a table"),
+        ("dedline = '1s'", "unknown key stations.dedline"),
+        ("trigger = { kind = 'timer' }", "interval is missing"),
+    ] {
+        let told = told(read(&(with_camera("").replace("press", "weld") + &with_camera(keys))));
+        assert!(told.contains(words) && told.contains("(in \"press\")") && !told.contains("weld"), "{told}");
+    }
+}
+
+#[test]
 fn a_command_comes_only_from_the_members_own_file() {
     let command = format!("{STATION}camera_command = ['grab', ' a,b']\n");
     assert_eq!(pushed(&command, "").unwrap().stations[0].camera.command, ["grab", " a,b"]);
