@@ -192,11 +192,26 @@ impl Driver {
             match frame {
                 Ok(Frame { bytes, media_type, .. }) => {
                     self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+                    self.current.failure = self.early_image(arrived);
                 }
                 Err(error) => self.current.failure = Some(camera_failure(&error)),
             }
         }
         self.apply(Input::PartImage { arrived, lost });
+    }
+
+    /// Explains the error that an image gets if it began to arrive more than a deadline ago.
+    fn early_image(&self, arrived: std::time::Instant) -> Option<(ErrorCode, String)> {
+        let age = Instant::from_std(arrived).elapsed();
+        let code = if self.config.camera_triggers() { ErrorCode::NoImage } else { ErrorCode::UnpairedImage };
+        (age >= self.config.deadline).then(|| {
+            let message = format!(
+                "the image began to arrive {} ms ago, which is longer than `deadline`: its transfer is too slow, or \
+                 the camera sends a frame's first packet before its trigger, which is not supported",
+                age.as_millis()
+            );
+            (code, message)
+        })
     }
 
     fn take_prediction(

@@ -67,7 +67,7 @@ impl Table for StationConfig {
         "A GenICam camera's gain, in its own unit, which is mostly dB."
         camera_region(camera.region): "[left, top, right, bottom] in pixels, or \"auto\"";
         "The part of its sensor that a GenICam camera sends."
-        camera_features(camera.features): "a list of up to 64 features with values, for example [\"Gamma=0.8\"]";
+        camera_features(camera.features): "a list of up to 64 commands or features with values, for example [\"Gamma=0.8\"]";
         "A GenICam camera's further features, which are set in this order."
         camera_size(camera.size): "a width and a height such as \"1920x1080\", or \"auto\"";
         "A video device's resolution. \"auto\" keeps the one that it has."

@@ -18,6 +18,9 @@ const FROZEN_AFTER: Duration = Duration::from_millis(500);
 /// Most images of a per-part camera that wait for the station. It takes each at once, and two are already one too many.
 const PARTS_MAX: usize = 4;
 
+/// Incomplete frames in a row after which the camera is not healthy. Fewer are a warning.
+const INCOMPLETE_MAX: u32 = 3;
+
 pub(crate) type Reply = oneshot::Receiver<Result<Frame, CameraError>>;
 
 #[derive(Debug)]
@@ -38,6 +41,10 @@ pub(crate) struct Feed {
     /// The images that found no room in `parts`, and the frames that were lost before them.
     overflow: u64,
     loss: Option<Loss>,
+    /// The incomplete frames since the last complete one.
+    incomplete: u32,
+    /// Why recent frames could not be used. Unlike `error`, it fails no request: the next frame may be complete.
+    pub(crate) unusable: Option<CameraError>,
     error: Option<CameraError>,
     frames: u64,
     dropped: u64,
@@ -57,6 +64,8 @@ impl Feed {
             is_trigger: false,
             overflow: 0,
             loss: None,
+            incomplete: 0,
+            unusable: None,
             error,
             frames: 0,
             dropped: 0,
@@ -134,6 +143,22 @@ impl Feed {
         self.loss = Some(Loss { last: now, remedy: remedy.to_owned() });
     }
 
+    /// Counts an incomplete frame, and returns its error.
+    pub(crate) fn count_incomplete(&mut self, remedy: &str, now: Instant) -> CameraError {
+        self.count_lost(1, remedy, now);
+        let error = CameraError::Incomplete(remedy.to_owned());
+        self.incomplete = self.incomplete.saturating_add(1);
+        if self.incomplete >= INCOMPLETE_MAX {
+            self.unusable = Some(error.clone());
+        }
+        error
+    }
+
+    /// Records that a frame was complete.
+    pub(crate) fn clear_incomplete(&mut self) {
+        (self.incomplete, self.unusable) = (0, None);
+    }
+
     /// Counts an image that may not show the scene as it is now.
     pub(crate) fn drop_frame(&mut self, why: CameraError) {
         self.dropped += 1;
@@ -149,6 +174,7 @@ impl Feed {
     }
 
     fn accept(&mut self, taken_after: Option<Instant>, frame: Frame) -> bool {
+        self.clear_incomplete();
         if let Some(last) = self.last.as_ref().filter(|last| !self.allow_frozen && last.bytes == frame.bytes)
         {
             if frame.arrived.saturating_duration_since(last.arrived) >= FROZEN_AFTER {
@@ -184,7 +210,8 @@ impl Feed {
     pub(crate) fn health(&self) -> Health {
         let last_frame = self.last.as_ref().map(|frame| frame.arrived);
         let Self { frames, dropped, restarts, .. } = *self;
-        Health { error: self.error.clone(), frames, dropped, restarts, last_frame, loss: self.loss.clone() }
+        let error = self.error.as_ref().or(self.unusable.as_ref()).cloned();
+        Health { error, frames, dropped, restarts, last_frame, loss: self.loss.clone() }
     }
 }
 
@@ -324,6 +351,19 @@ mod tests {
         assert_eq!(replies.each_mut().map(result), ["damaged", "frozen", "waiting"]);
         expose(&mut feed, 30, Some("c"));
         assert_eq!(result(&mut replies[2]), "c");
+    }
+
+    #[test]
+    fn incomplete_frames_in_a_row_are_unhealthy_but_fail_no_later_request() {
+        let mut feed = TestFeed::new(false);
+        let states = [(); 3].map(|()| {
+            feed.0.count_incomplete("check the cable", feed.1);
+            feed.0.health().error.map(|error| error.code())
+        });
+        assert_eq!(states, [None, None, Some("damaged")]);
+        let mut reply = feed.request(10);
+        feed.publish("b", 20);
+        assert_eq!((result(&mut reply), feed.0.health().error), ("b".to_owned(), None));
     }
 
     #[test]

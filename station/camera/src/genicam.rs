@@ -1,24 +1,35 @@
 //! A GigE Vision or USB3 Vision camera: decides which of the frames from its process a part may use.
 
+mod free_run;
 mod process;
 mod settings;
+mod software;
 
 use std::{convert::Infallible, time::Duration};
 
 use lineside_station_genicam::{Settings, Trigger};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use self::process::{Event, Process};
 pub(crate) use self::settings::{SCHEME, problem, settings};
+use self::{
+    free_run::FreeRun,
+    process::{Event, Process},
+    software::{Link as _, SoftwareTrigger},
+};
 use crate::{
     error::CameraError,
     frame::{Frame, PartImage},
     shared_feed::Shared,
-    video::{FrameInfo, Video},
 };
 
 const NO_FRAME: &str = "it responds, but no frame arrives within camera_timeout; let its UDP packets through the \
                         firewall, and check the exposure time";
+
+/// For how long after its start a camera may ignore its trigger wire.
+const ARMING: Duration = Duration::from_millis(200);
+
+/// Time between two triggers without a part while frames are incomplete, so that `status` shows when that ends.
+const RETEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the camera's process until it fails, and then releases the camera.
 pub(crate) async fn read(
@@ -54,43 +65,43 @@ struct Session<'a> {
 impl Session<'_> {
     /// Triggers one frame for each request. Only one is ever under way, so a late frame cannot be taken for the next.
     async fn on_request(&mut self) -> Result<Infallible, CameraError> {
-        // The first frame is nobody's: it proves the stream, and Aravis sizes the socket's buffer only when it arrives.
-        drop(self.expose().await?);
-        self.shared.update(crate::feed::Feed::recover);
+        let (shared, remedy) = (self.shared, self.remedy.as_str());
+        let mut camera = SoftwareTrigger::new(&mut *self.process, self.timeout);
+        let is_complete = camera.test().await?;
+        shared.update(|feed| {
+            feed.recover();
+            feed.unusable = (!is_complete).then(|| CameraError::Incomplete(remedy.to_owned()));
+        });
+        let mut retest = Instant::now() + RETEST_INTERVAL;
         loop {
-            let wanted = self.shared.feed().next_request().map(Instant::from_std);
+            let requested = shared.feed().next_request().map(Instant::from_std);
+            let is_unusable = shared.feed().unusable.is_some();
+            let wanted = requested.or(is_unusable.then_some(retest));
             if wanted.is_none_or(|wanted| Instant::now() < wanted) {
-                tokio::select! {
-                    // Nobody has asked for it.
-                    event = self.process.next() => drop(event?),
-                    () = self.shared.requested.notified() => {}
-                    () = sleep_until(wanted.unwrap_or_else(Instant::now)), if wanted.is_some() => {}
+                let is_unrequested = tokio::select! {
+                    frame = camera.unrequested_frame() => frame.map(|()| true)?,
+                    () = shared.requested.notified() => false,
+                    () = sleep_until(wanted.unwrap_or_else(Instant::now)), if wanted.is_some() => false,
+                };
+                if is_unrequested {
+                    camera.test_again().await?;
                 }
                 continue;
             }
-            let (triggered, frame) = self.expose().await?;
-            let frame = frame.ok_or_else(|| self.count_incomplete());
-            self.shared.update(|feed| feed.publish_triggered(triggered, frame));
-        }
-    }
-
-    /// Triggers the camera. Returns the time of that, and the frame unless it is incomplete.
-    async fn expose(&mut self) -> Result<(std::time::Instant, Option<Frame>), CameraError> {
-        let triggered = Instant::now();
-        self.process.trigger().await;
-        loop {
-            let event = timeout_at(triggered + self.timeout, self.process.next()).await;
-            match event.map_err(|_| CameraError::Down(NO_FRAME.to_owned()))?? {
-                // A repeated command can trigger a camera twice.
-                Event::Frame { frame, .. } if frame.arrived < triggered.into_std() => {}
-                Event::Frame { frame, .. } => return Ok((triggered.into_std(), Some(frame))),
-                Event::Incomplete => return Ok((triggered.into_std(), None)),
+            let (triggered, frame) = camera.expose().await?;
+            retest = Instant::now() + RETEST_INTERVAL;
+            if requested.is_some() {
+                let frame =
+                    frame.ok_or_else(|| shared.feed().count_incomplete(remedy, Instant::now().into_std()));
+                shared.update(|feed| feed.publish_triggered(triggered, frame));
+            } else if frame.is_some() {
+                shared.feed().clear_incomplete();
             }
         }
     }
 
     async fn free_run(&mut self) -> Result<Infallible, CameraError> {
-        let (mut video, mut silence) = (Video::default(), CameraError::Down(NO_FRAME.to_owned()));
+        let (mut stream, mut silence) = (FreeRun::default(), CameraError::Down(NO_FRAME.to_owned()));
         let mut deadline = Instant::now() + self.timeout;
         loop {
             // A timeout never fires while frames are ready.
@@ -101,9 +112,8 @@ impl Session<'_> {
                 silence = self.count_incomplete();
                 continue;
             };
-            let info = FrameInfo { timestamp: timestamp.as_secs_f64(), is_key: true, fault: None };
-            match video.judge(info, frame.arrived) {
-                Err(_) if video.needs_restart() => return Err(CameraError::Lagging),
+            match stream.judge(timestamp, frame.arrived) {
+                Err(_) if stream.video.needs_restart() => return Err(CameraError::Lagging),
                 Err(error) => self.shared.update(|feed| feed.drop_frame(error)),
                 Ok(arrived) => {
                     if !self.shared.update(|feed| feed.publish(Frame { arrived, ..frame })) {
@@ -117,6 +127,7 @@ impl Session<'_> {
     }
 
     async fn per_part(&mut self) -> Result<Infallible, CameraError> {
+        sleep(ARMING).await;
         self.shared.update(crate::feed::Feed::recover);
         loop {
             let image = match self.process.next().await? {
@@ -131,6 +142,7 @@ impl Session<'_> {
                     lost: 0,
                     frame: Err(self.count_incomplete()),
                 },
+                Event::Rejected(_) => continue,
             };
             self.shared.update(|feed| feed.publish_part(image));
             self.shared.delivered.notify_one();
@@ -138,7 +150,6 @@ impl Session<'_> {
     }
 
     fn count_incomplete(&self) -> CameraError {
-        self.shared.feed().count_lost(1, &self.remedy, Instant::now().into_std());
-        CameraError::Incomplete(self.remedy.clone())
+        self.shared.feed().count_incomplete(&self.remedy, Instant::now().into_std())
     }
 }

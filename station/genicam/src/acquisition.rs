@@ -31,6 +31,10 @@ const BUFFERS: usize = 4;
 const SOCKET_FRAMES: usize = 2;
 const SOCKET_BYTES_MIN: usize = 1 << 20;
 
+/// Frames in a row that are complete but do not fit the camera's settings, before that is a fault. The first after a
+/// change may still have the old ones.
+const MISFITS_MAX: u32 = 3;
+
 /// Time between two checks that the camera is there. Without a frame, a dead camera looks like an idle one.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -115,7 +119,11 @@ fn control(
     let mut pinged = wall_clock();
     while !station.is_done.load(Relaxed) {
         match requests.read(&mut [0]).map_err(|error| error.kind()) {
-            Ok(1..) => camera.execute(Command::SoftwareTrigger).map_err(silent)?,
+            Ok(1..) => {
+                if let Err(why) = camera.execute(Command::SoftwareTrigger) {
+                    station.send(&Message::Rejected(why), &[]);
+                }
+            }
             Err(ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}
             Ok(0) | Err(_) => break,
         }
@@ -135,10 +143,10 @@ fn control(
 }
 
 fn forward(stream: &Stream<'_>, layout: Layout, station: &Station<'_>) -> Result<(), String> {
-    let mut counter = FrameCounter::default();
+    let (mut counter, mut misfits) = (FrameCounter::default(), 0);
     while !station.is_done.load(Relaxed) {
         stream
-            .next(WAKE_INTERVAL, |buffer| forward_buffer(buffer, layout, &mut counter, station))
+            .next(WAKE_INTERVAL, |buffer| forward_buffer(buffer, layout, &mut counter, &mut misfits, station))
             .transpose()?;
     }
     Ok(())
@@ -148,6 +156,7 @@ fn forward_buffer(
     buffer: Buffer<'_>,
     layout: Layout,
     counter: &mut FrameCounter,
+    misfits: &mut u32,
     station: &Station<'_>,
 ) -> Result<(), String> {
     let completed = wall_clock();
@@ -160,6 +169,7 @@ fn forward_buffer(
             ));
         }
     };
+    let announced = image.as_ref().map(|image| (image.size, image.format));
     let whole = image.filter(|image| {
         image.size == [layout.width, layout.height] && Format::numbered(image.format) == Some(layout.format)
     });
@@ -172,9 +182,19 @@ fn forward_buffer(
                 timestamp: image.timestamp,
                 lost: counter.complete(image.id),
             };
+            *misfits = 0;
             station.send(&Message::Frame(header), &[&file.head, &file.rows]);
         }
         None => {
+            if let Some(([width, height], format)) = announced {
+                *misfits += 1;
+                if *misfits == MISFITS_MAX {
+                    return Err(format!(
+                        "its frames of {width} x {height} pixels in the format {format:#x} do not fit its own \
+                         settings; set camera_region and camera_format, and turn off compression"
+                    ));
+                }
+            }
             counter.incomplete();
             station.send(&Message::Incomplete, &[]);
         }

@@ -84,8 +84,10 @@ functions! {
     arv_camera_get_payload(Object, ErrorOut) -> c_uint;
     arv_camera_create_stream(Object, Object, Object, ErrorOut) -> Object;
     arv_device_get_feature(Object, Text) -> Object;
+    arv_device_execute_command(Object, Text, ErrorOut);
     arv_device_read_register(Object, u64, *mut u32, ErrorOut) -> c_int;
     arv_gv_device_is_controller(Object) -> c_int;
+    arv_dom_node_get_node_name(Object) -> Text;
     arv_gc_feature_node_set_value_from_string(Object, Text, ErrorOut);
     arv_gc_feature_node_get_value_as_string(Object, ErrorOut) -> Text;
     arv_stream_push_buffer(Object, Object);
@@ -206,6 +208,15 @@ pub(crate) enum Quantity {
     FrameRate,
 }
 
+/// The type of a feature.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Boolean,
+    Command,
+    Float,
+    Other,
+}
+
 impl Camera {
     pub(crate) fn execute(&self, command: Command) -> Result<(), String> {
         let function = match command {
@@ -253,6 +264,25 @@ impl Camera {
         let (get, node) = (self.aravis.arv_gc_feature_node_get_value_as_string, self.node(feature)?);
         // SAFETY: the node lives as long as the camera, and keeps its text until its next call.
         self.aravis.checked(|error| unsafe { copied(get(node, error)) })
+    }
+
+    pub(crate) fn kind(&self, feature: &str) -> Result<Kind, String> {
+        let node = self.node(feature)?;
+        // SAFETY: a feature is a node of the camera's description, and the name of its element is a constant.
+        let element = unsafe { copied((self.aravis.arv_dom_node_get_node_name)(node)) };
+        Ok(match element.as_str() {
+            "Boolean" => Kind::Boolean,
+            "Command" => Kind::Command,
+            "Float" | "FloatReg" | "Converter" => Kind::Float,
+            _ => Kind::Other,
+        })
+    }
+
+    /// Executes a feature of [`Kind::Command`].
+    pub(crate) fn execute_feature(&self, feature: &str) -> Result<(), String> {
+        let (execute, feature) = (self.aravis.arv_device_execute_command, c_text(feature)?);
+        // SAFETY: the device is live, and the text outlives the call.
+        self.aravis.checked(|error| unsafe { execute(self.device, feature.as_ptr(), error) })
     }
 
     fn node(&self, feature: &str) -> Result<Object, String> {

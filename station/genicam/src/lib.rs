@@ -14,6 +14,7 @@ mod counter;
 mod pixels;
 mod protocol;
 mod setup;
+mod values;
 
 pub use acquisition::run;
 pub use aravis::{Device, discover};

@@ -60,6 +60,8 @@ pub(crate) struct Layout {
     pub(crate) width: usize,
     pub(crate) height: usize,
     pub(crate) format: Format,
+    /// Whether a word has its high byte first, against the standard.
+    pub(crate) is_big_endian: bool,
 }
 
 /// An image file in two parts, so that rows which need no change are not copied.
@@ -141,7 +143,9 @@ impl Layout {
         let mut samples = vec![[0; 2]; self.width * self.height];
         for (to, row) in samples.chunks_exact_mut(self.width).zip(rows) {
             for (to, word) in to.iter_mut().zip(row.as_chunks().0) {
-                let high = u32::from(u16::from_le_bytes(*word) << (16 - bits));
+                let word =
+                    if self.is_big_endian { u16::from_be_bytes(*word) } else { u16::from_le_bytes(*word) };
+                let high = u32::from(word << (16 - bits));
                 // The high bits fill the low ones, so that the sensor's largest value is white.
                 *to = ((high | high >> bits) as u16).to_be_bytes();
             }
@@ -188,7 +192,7 @@ mod tests {
 
     fn decoded(name: &str, [width, height]: [usize; 2], data: &[u8], padding: usize) -> DynamicImage {
         let format = FORMATS.iter().find(|(known, ..)| *known == name).unwrap().2;
-        let layout = Layout { width, height, format };
+        let layout = Layout { width, height, format, is_big_endian: false };
         assert!(layout.encode(&data[1..], padding).is_none());
         let File { head, rows } = layout.encode(data, padding).unwrap();
         assert!(head.len() + rows.len() <= layout.file_bytes());
@@ -217,6 +221,14 @@ mod tests {
                 .map(|sample| (f64::from(*sample) * f64::from(white) / 65_535.0).round() as u16);
             assert_eq!((back.collect::<Vec<_>>(), samples[3]), (vec![0, 1, white / 2, white], 65_535));
         }
+    }
+
+    #[test]
+    fn big_endian_words_give_the_same_image() {
+        let layout = Layout { width: 2, height: 2, format: Format::Deep(16), is_big_endian: true };
+        let data = [1_u16, 256, 0x1234, 65_280].map(u16::to_be_bytes).concat();
+        let image = image::load_from_memory(&layout.encode(&data, 0).unwrap().rows).unwrap();
+        assert_eq!(image.into_luma16().into_raw(), [1, 256, 0x1234, 65_280]);
     }
 
     /// Bilinear interpolation is exact where each colour is a plane.

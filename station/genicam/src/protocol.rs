@@ -32,7 +32,7 @@ pub struct Settings {
     pub gain: Option<f64>,
     /// Frames per second in free run.
     pub rate: Option<u32>,
-    /// Further features with their values, in order: a selector comes before what it selects.
+    /// Further features with their values, in order: a selector comes before what it selects. A command needs no value.
     pub features: Vec<(String, String)>,
 }
 
@@ -61,6 +61,8 @@ pub enum Message {
     Frame(FrameHeader),
     /// A frame that lacks data.
     Incomplete,
+    /// Why the camera did not take a [`TRIGGER`].
+    Rejected(String),
     /// Why the process ends, and what to do.
     Failed(String),
 }

@@ -1,28 +1,48 @@
 //! Opens a camera and applies the settings. Each value is read back, since Aravis and cameras change some silently.
 
+use std::net::Ipv4Addr;
+
 use crate::{
     FILE_BYTES_MAX, Settings, Trigger,
-    aravis::{Aravis, Camera, Command, Quantity},
+    aravis::{Aravis, Camera, Command, Kind, Quantity},
     format_names,
     pixels::{Format, Layout},
+    values::{is_same, normalize},
 };
 
 /// By which share a camera may round an exposure time, a gain or a frame rate to its own steps.
 const ROUNDING_MAX: f64 = 0.1;
+
+/// The command that replaces all of a camera's settings.
+const USER_SET_LOAD: &str = "UserSetLoad";
+
+/// Commands that would restart the camera or wear out its flash memory, and those that start and stop frames.
+const FORBIDDEN_COMMANDS: [&str; 7] = [
+    "DeviceReset",
+    "DeviceFactoryReset",
+    "UserSetSave",
+    "AcquisitionStart",
+    "AcquisitionStop",
+    "AcquisitionAbort",
+    "TriggerSoftware",
+];
+
+/// Models that send Mono16 with the high byte first, whatever their features say.
+const BIG_ENDIAN_MODELS: [&str; 2] = ["BFLY-PGE-14S2C", "BFLY-PGE-31S4M"];
 
 const TAKEN: &str = "another program controls it; close that program, such as the maker's viewer or a second station. \
                      After a crash, the camera frees itself in a few seconds";
 
 pub(crate) fn open(id: &str) -> Result<Camera, String> {
     let aravis = Aravis::load()?;
-    let opened = aravis.open(id).or_else(|error| {
-        // Aravis knows a serial number only behind its vendor's name.
-        let mut found = aravis.discover().into_iter().filter(|device| device.serial == id);
-        match (found.next(), found.next()) {
-            (Some(device), None) => aravis.open(&device.id),
-            (Some(_), Some(_)) | (None, _) => Err(error),
-        }
-    });
+    // Aravis looks a name up in the DNS unless a discovery has found it.
+    let found = if id.parse::<Ipv4Addr>().is_ok() { Vec::new() } else { aravis.discover() };
+    // Aravis knows a serial number only behind its vendor's name.
+    let mut with_serial = found.iter().filter(|device| device.serial == id);
+    let opened = match (with_serial.next(), with_serial.next()) {
+        (Some(device), None) => aravis.open(&device.id),
+        (Some(_), Some(_)) | (None, _) => aravis.open(id),
+    };
     match opened {
         Ok(camera) if camera.is_controlled() => Ok(camera),
         Ok(_) => Err(TAKEN.to_owned()),
@@ -38,20 +58,24 @@ pub(crate) fn open(id: &str) -> Result<Camera, String> {
 pub(crate) fn apply(camera: &Camera, settings: &Settings) -> Result<(Layout, usize), String> {
     // A program that was killed has left it acquiring, which locks the format and the region.
     drop(camera.execute(Command::Stop));
+    // A user set replaces the trigger and the format too.
+    let loaded = settings.features.iter().rposition(|(feature, _)| feature == USER_SET_LOAD);
+    let (user_set, features) = settings.features.split_at(loaded.map_or(0, |at| at + 1));
+    set_features(camera, user_set)?;
     set(camera, "AcquisitionMode", "Continuous").map_err(rejected("AcquisitionMode=Continuous"))?;
-    match &settings.trigger {
-        Trigger::Software => camera.set_trigger("Software"),
-        Trigger::Wired(source) => camera.set_trigger(source),
-        Trigger::FreeRun => camera.execute(Command::ClearTriggers),
-    }
-    .map_err(rejected("camera_trigger"))?;
+    let source = match &settings.trigger {
+        Trigger::Software => Some("Software"),
+        Trigger::Wired(source) => Some(source.as_str()),
+        Trigger::FreeRun => None,
+    };
+    source
+        .map_or_else(|| camera.execute(Command::ClearTriggers), |source| set_trigger(camera, source))
+        .map_err(rejected("camera_trigger"))?;
     if let Some(format) = &settings.format {
         set(camera, "PixelFormat", format).map_err(rejected(&format!("camera_format = \"{format}\"")))?;
     }
     // After the trigger, whose edge they may change, and before the region, whose range a binning changes.
-    for (feature, value) in &settings.features {
-        set(camera, feature, value).map_err(rejected(&format!("{feature}={value} of camera_features")))?;
-    }
+    set_features(camera, features)?;
     if let Some(region) = settings.region {
         set_region(camera, region).map_err(rejected("camera_region"))?;
     }
@@ -72,7 +96,53 @@ pub(crate) fn apply(camera: &Camera, settings: &Settings) -> Result<(Layout, usi
             return Err(rejected(key)(format!("it changes {value} to {taken}")));
         }
     }
+    if let Some((feature, wanted, taken)) = source.and_then(|source| trigger_mismatch(camera, source)) {
+        return Err(format!(
+            "it does not keep camera_trigger: after all settings, {feature} is {taken} instead of {wanted}; remove \
+             the entry of camera_features that changes it, or update the camera's firmware"
+        ));
+    }
     layout(camera)
+}
+
+fn set_trigger(camera: &Camera, source: &str) -> Result<(), String> {
+    // Aravis before 0.8.31 begins with AcquisitionFrameRateEnable, which some cameras lock while a trigger is on.
+    if camera.set_trigger(source).is_err() {
+        drop(camera.execute(Command::ClearTriggers));
+        camera.set_trigger(source)?;
+    }
+    // In some cameras, writing the source resets the mode, or the other way round.
+    for _ in 0..3 {
+        let Some((feature, wanted, _)) = trigger_mismatch(camera, source) else { break };
+        camera.set(feature, wanted)?;
+    }
+    Ok(())
+}
+
+/// The first feature of the trigger that can be read and is wrong, with its wanted and its actual value.
+fn trigger_mismatch<'a>(camera: &Camera, source: &'a str) -> Option<(&'static str, &'a str, String)> {
+    [("TriggerSource", source), ("TriggerMode", "On")].into_iter().find_map(|(feature, wanted)| {
+        let taken = camera.get(feature).ok().filter(|taken| !taken.is_empty() && taken != wanted)?;
+        Some((feature, wanted, taken))
+    })
+}
+
+fn set_features(camera: &Camera, features: &[(String, String)]) -> Result<(), String> {
+    for (feature, value) in features {
+        let outcome = match camera.kind(feature) {
+            Ok(Kind::Command) if FORBIDDEN_COMMANDS.contains(&feature.as_str()) => {
+                return Err(format!(
+                    "{feature} must not run at each connection; remove it from camera_features"
+                ));
+            }
+            // Like Aravis's tools, this ignores a command's value.
+            Ok(Kind::Command) => camera.execute_feature(feature),
+            Ok(_) | Err(_) => set(camera, feature, value),
+        };
+        let equals = if value.is_empty() { "" } else { "=" };
+        outcome.map_err(rejected(&format!("{feature}{equals}{value} of camera_features")))?;
+    }
+    Ok(())
 }
 
 fn rejected(setting: &str) -> impl FnOnce(String) -> String {
@@ -80,21 +150,14 @@ fn rejected(setting: &str) -> impl FnOnce(String) -> String {
 }
 
 fn set(camera: &Camera, feature: &str, value: &str) -> Result<(), String> {
+    let kind = camera.kind(feature)?;
+    let value = normalize(kind, value)?;
     camera.set(feature, value)?;
     match camera.get(feature) {
-        Ok(taken) if !is_same(value, &taken) => Err(format!("it changes {value} to {taken}")),
+        Ok(taken) if !is_same(kind, value, &taken) => Err(format!("it changes {value} to {taken}")),
         // Some features can only be written.
         Ok(_) | Err(_) => Ok(()),
     }
-}
-
-fn is_same(wanted: &str, taken: &str) -> bool {
-    let number = |text: &str| match text.strip_prefix("0x") {
-        Some(digits) => u64::from_str_radix(digits, 16).ok().map(|number| number as f64),
-        None => text.parse::<f64>().ok(),
-    };
-    // Aravis writes six digits of a fraction.
-    wanted == taken || number(wanted).zip(number(taken)).is_some_and(|(a, b)| (a - b).abs() <= 1e-5 * a.abs())
 }
 
 fn set_region(camera: &Camera, [left, top, right, bottom]: [u32; 4]) -> Result<(), String> {
@@ -122,7 +185,11 @@ fn layout(camera: &Camera) -> Result<(Layout, usize), String> {
         Ok(side @ 2..) => Ok(usize::from(side)),
         Ok(_) | Err(_) => Err(format!("its {feature} is not from 2 to 65535 pixels; set camera_region")),
     };
-    let layout = Layout { width: side("Width")?, height: side("Height")?, format };
+    let is_big_endian = format == Format::Deep(16)
+        && camera
+            .get("DeviceModelName")
+            .is_ok_and(|name| BIG_ENDIAN_MODELS.iter().any(|model| name.contains(model)));
+    let layout = Layout { width: side("Width")?, height: side("Height")?, format, is_big_endian };
     if payload == 0 || payload.max(layout.file_bytes()) > FILE_BYTES_MAX {
         let Layout { width, height, .. } = layout;
         return Err(format!(
@@ -132,19 +199,4 @@ fn layout(camera: &Camera) -> Result<(Layout, usize), String> {
         ));
     }
     Ok((layout, payload))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn value_is_the_same_only_in_another_notation() {
-        assert!([("On", "On"), ("0x10", "16"), ("0.70", "0.699997")].iter().all(|(a, b)| is_same(a, b)));
-        assert!(
-            ![("True", "false"), ("ten", "0"), ("2447", "2448"), ("1.5", "1")]
-                .iter()
-                .any(|(a, b)| is_same(a, b))
-        );
-    }
 }

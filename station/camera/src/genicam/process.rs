@@ -1,7 +1,7 @@
 //! The child process that holds a GenICam camera, and the socket to it.
 
 use std::{
-    io,
+    env, io,
     os::{
         fd::OwnedFd,
         unix::{net, process::CommandExt as _},
@@ -20,6 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
+use super::software::Link;
 use crate::{error::CameraError, frame::Frame};
 
 /// Longest time to find a camera, read its description and set it up.
@@ -31,6 +32,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Longest wait for the process to release the camera, which otherwise stays taken for seconds.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const EXIT_POLL: Duration = Duration::from_millis(10);
+
+/// Aravis looks up the name of a camera that is off, and silent DNS servers would hold it for most of a minute.
+const RESOLVER_OPTIONS: &str = "timeout:1 attempts:1";
 
 /// Longest message.
 const LINE_BYTES_MAX: u64 = 16 << 10;
@@ -44,6 +48,8 @@ pub(super) enum Event {
         lost: u64,
     },
     Incomplete,
+    /// Why the camera did not take a software trigger.
+    Rejected(String),
 }
 
 pub(super) struct Process {
@@ -62,6 +68,10 @@ impl Process {
             let (ours, theirs) = net::UnixStream::pair()?;
             let mut command = Command::new(lineside_disk::own_program()?);
             command.arg0("lineside").arg(SUBCOMMAND).stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
+            command.env(
+                "RES_OPTIONS",
+                format!("{RESOLVER_OPTIONS} {}", env::var("RES_OPTIONS").unwrap_or_default()),
+            );
             ours.set_nonblocking(true)?;
             let mut socket = BufReader::new(UnixStream::from_std(ours)?);
             socket.write_all(format!("{}\n", serde_json::to_string(settings)?).as_bytes()).await?;
@@ -83,30 +93,6 @@ impl Process {
         loop {
             if let (Message::Started { loss_remedy }, _) = self.receive().await? {
                 return Ok(loss_remedy);
-            }
-        }
-    }
-
-    pub(super) async fn trigger(&mut self) {
-        // If the process has ended, the next read says why.
-        drop(self.socket.write_u8(TRIGGER).await);
-    }
-
-    /// Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<Event, CameraError> {
-        loop {
-            match self.receive().await? {
-                (Message::Frame(FrameHeader { arrived, completed, timestamp, lost, .. }), file) => {
-                    let since = |then| wall_clock().duration_since(then).unwrap_or_default();
-                    tracing::debug!(handover_us = since(completed).as_micros(), "received a frame");
-                    let age = since(arrived);
-                    let Some(arrived) = Instant::now().checked_sub(age) else { return Ok(Event::Incomplete) };
-                    let media_type = if file.starts_with(b"BM") { "image/bmp" } else { "image/png" };
-                    let frame = Frame { bytes: file.freeze(), media_type, arrived: arrived.into_std() };
-                    return Ok(Event::Frame { frame, timestamp, lost });
-                }
-                (Message::Incomplete, _) => return Ok(Event::Incomplete),
-                (Message::Started { .. } | Message::Alive | Message::Failed(_), _) => {}
             }
         }
     }
@@ -153,6 +139,32 @@ impl Process {
                 }
                 Message::Frame(header) => self.file = Some((header, BytesMut::with_capacity(header.bytes))),
                 message => return Ok((message, BytesMut::new())),
+            }
+        }
+    }
+}
+
+impl Link for Process {
+    async fn trigger(&mut self) {
+        // If the process has ended, the next read says why.
+        drop(self.socket.write_u8(TRIGGER).await);
+    }
+
+    async fn next(&mut self) -> Result<Event, CameraError> {
+        loop {
+            match self.receive().await? {
+                (Message::Frame(FrameHeader { arrived, completed, timestamp, lost, .. }), file) => {
+                    let since = |then| wall_clock().duration_since(then).unwrap_or_default();
+                    tracing::debug!(handover_us = since(completed).as_micros(), "received a frame");
+                    let age = since(arrived);
+                    let Some(arrived) = Instant::now().checked_sub(age) else { return Ok(Event::Incomplete) };
+                    let media_type = if file.starts_with(b"BM") { "image/bmp" } else { "image/png" };
+                    let frame = Frame { bytes: file.freeze(), media_type, arrived: arrived.into_std() };
+                    return Ok(Event::Frame { frame, timestamp, lost });
+                }
+                (Message::Incomplete, _) => return Ok(Event::Incomplete),
+                (Message::Rejected(why), _) => return Ok(Event::Rejected(why)),
+                (Message::Started { .. } | Message::Alive | Message::Failed(_), _) => {}
             }
         }
     }

@@ -44,8 +44,8 @@ pub(crate) fn problem(config: &CameraConfig) -> Option<Problem> {
         match feature(text) {
             None => {
                 return Some((
-                    format!("{text:?} of camera_features is not a feature with a value"),
-                    "write it like \"Gamma=0.8\"",
+                    format!("{text:?} of camera_features is not a feature with a value, or a command"),
+                    "write it like \"Gamma=0.8\" or \"UserSetLoad\"",
                 ));
             }
             Some((name, _)) if RESERVED.contains(&name) => {
@@ -98,9 +98,15 @@ fn trigger(config: &CameraConfig) -> Trigger {
     }
 }
 
+/// The name and the value of an entry. A command's value is empty.
 fn feature(text: &str) -> Option<(&str, &str)> {
-    let (name, value) = text.split_once('=')?;
+    let Some((name, value)) = text.split_once('=') else {
+        return is_name(text.trim()).then_some((text.trim(), ""));
+    };
     let (name, value) = (name.trim(), value.trim());
+    let within =
+        |quote: char| value.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.is_empty());
+    let value = within('\'').or_else(|| within('"')).unwrap_or(value);
     let is_value = (1..=TEXT_BYTES_MAX).contains(&value.len()) && !value.contains(char::is_control);
     (is_name(name) && is_value).then_some((name, value))
 }
@@ -119,6 +125,14 @@ mod tests {
     }
 
     #[test]
+    fn entry_is_a_command_or_has_a_value_that_may_be_quoted() {
+        assert_eq!(
+            ["UserSetLoad", "DeviceUserID='line 1'", "LineSource = \"Off\"", "User Set"].map(feature),
+            [Some(("UserSetLoad", "")), Some(("DeviceUserID", "line 1")), Some(("LineSource", "Off")), None]
+        );
+    }
+
+    #[test]
     fn setting_that_cannot_work_is_rejected_by_name() {
         let features = |text: &str| CameraConfig { features: vec![text.to_owned()], ..camera() };
         let wired = |input: &str, mode| CameraConfig { trigger: Some(input.to_owned()), mode, ..camera() };
@@ -132,7 +146,8 @@ mod tests {
             (CameraConfig { region: Some([8, 0, 8, 8]), ..camera() }, "camera_region"),
             (CameraConfig { exposure: Some(Duration::from_secs(9)), ..camera() }, "camera_exposure"),
             (CameraConfig { url: Some("http://cam".to_owned()), gain: Some(1.0), ..camera() }, "camera_gain"),
-            (features("DeviceReset"), "DeviceReset"),
+            (features("Gamma="), "Gamma="),
+            (features("TriggerMode"), "cannot set"),
             (features("R[0x10]=1"), "not a feature"),
             (features("TriggerMode=Off"), "TriggerMode"),
             (wired("Line1", CameraMode::Continuous), "names an input"),
