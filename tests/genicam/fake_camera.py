@@ -15,6 +15,18 @@ URL = "genicam://Aravis-Fake-GV01"
 # The fake's registers.
 WIDTH, HEIGHT, GAIN, SENSOR_WIDTH, EXPOSURE_US, PIXEL_FORMAT, OFFSET_X = 0x100, 0x104, 0x110, 0x11C, 0x120, 0x128, 0x130
 TEST, TRIGGER_MODE, TRIGGER_SOURCE, TRIGGER_SOFTWARE, CONTROL = 0x1F0, 0x300, 0x304, 0x30C, 0xA00
+USER_NAME, RATE_ENABLE, REVERSE_X = 0xE8, 0x400, 0x404
+
+# It lacks these features. Both commands turn its trigger off.
+FEATURES = "".join(
+    f'<Boolean Name="{name}"><pValue>{name}Register</pValue></Boolean><IntReg Name="{name}Register"><Address>{at}</Address>'
+    "<Length>4</Length><AccessMode>RW</AccessMode><pPort>Device</pPort><Sign>Unsigned</Sign>"
+    "<Endianess>BigEndian</Endianess></IntReg>"
+    for name, at in [("AcquisitionFrameRateEnable", RATE_ENABLE), ("ReverseX", REVERSE_X)]
+) + "".join(
+    f'<Command Name="{name}"><pValue>TriggerModeRegister</pValue><CommandValue>0</CommandValue></Command>'
+    for name in ["UserSetLoad", "TriggerClear"]
+)
 
 # It lacks these formats, which are added to its description.
 ADDED = {"Mono10": 0x0110_0003, "Mono12": 0x0110_0005, "Mono12Packed": 0x010C_0006}
@@ -47,6 +59,7 @@ class Host:
         plain = c_void_p(self.call("arv_fake_camera_new", b"plain"))
         description = self.call("arv_fake_camera_get_genicam_xml", plain, byref(c_size_t()), result=c_char_p).decode()
         entries = "".join(f'<EnumEntry Name="{name}"><Value>{value}</Value></EnumEntry>' for name, value in ADDED.items())
+        description = description.replace("</RegisterDescription>", FEATURES + "</RegisterDescription>")
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(description.replace('<EnumEntry Name="Mono16"', entries + '<EnumEntry Name="Mono16"'))
             file.flush()

@@ -1,6 +1,7 @@
 """A GigE Vision camera with each kind of trigger, its formats and features, and its faults."""
 
 import io
+import itertools
 import json
 import os
 import random
@@ -15,11 +16,15 @@ from fake_camera import (
     GAIN,
     OFFSET_X,
     PIXEL_FORMAT,
+    RATE_ENABLE,
+    REVERSE_X,
     TEST,
     TINT,
     TRIGGER_MODE,
+    TRIGGER_SOFTWARE,
     TRIGGER_SOURCE,
     URL,
+    USER_NAME,
     FakeCamera,
 )
 from harness import free_port, run, wait_until
@@ -43,9 +48,11 @@ from line import (
 from parts import RECIPES, Part
 from PIL import Image
 from records import Records, bits_shown  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
+from relay import ACCESS_DENIED, SUCCESS, Relay
 
 PARTS = int(os.environ.get("LINESIDE_STATION_PARTS", 20))
-SMALL = {"url": URL, "region": [0, 0, 256, 256], "timeout": "20s"}
+# A name would cost each start a discovery of one second.
+SMALL = {"url": "genicam://127.0.0.1", "region": [0, 0, 256, 256], "timeout": "20s"}
 MISSED, DAMAGED_IMAGE = 21, 15
 
 
@@ -144,11 +151,68 @@ def test_settings_reach_the_camera_or_are_rejected_by_name(line, camera):
         ({"format": "BGR8"}, "rejects camera_format"),
         ({"features": ["Sharpness=2"]}, "Sharpness=2 of camera_features (the camera has no such feature)"),
         ({"features": ["TestRegister=0x100000001"]}, "it changes 0x100000001 to 1"),
+        ({"features": ["ReverseX"]}, "it needs a value"),
+        ({"features": ["AcquisitionStop"]}, "must not run at each connection"),
+        ({"features": ["TriggerClear"]}, "TriggerMode is Off instead of On"),
         ({"trigger": "Line7", "mode": "trigger"}, "rejects camera_trigger"),
     ]
     for keys, words in mistakes:
         use(line, SMALL | keys)
         line.wait_until(lambda words=words: words in str(line.station("gige")["problems"]))
+
+
+def test_a_user_set_is_loaded_before_the_trigger_is_set(line, camera):
+    use(line, {**SMALL, "features": ["UserSetLoad", "ReverseX=1", "TestRegister='0X21'"]})
+    line.wait_for_camera("gige")
+    assert [camera.ask("read", at) for at in [TRIGGER_MODE, REVERSE_X, TEST]] == [1, 1, 33]
+
+
+def test_a_camera_with_the_habits_of_real_ones_gives_each_part_its_verdict(line, camera):
+    triggers = itertools.count()
+
+    def habit(relay, address, _value):
+        if address == RATE_ENABLE and relay.read(TRIGGER_MODE):
+            return ACCESS_DENIED
+        if address == TRIGGER_SOURCE:
+            relay.write(TRIGGER_MODE, 0)
+        is_arming = address == TRIGGER_SOFTWARE and next(triggers) < 2
+        return SUCCESS if is_arming else None
+
+    camera.ask("write", TRIGGER_MODE, 1)
+    with Relay(habit) as relay:
+        use(line, {**SMALL, "url": relay.url})
+        line.wait_for_camera("gige")
+        for part in [Part(1), Part(2, is_bad=True)]:
+            camera.show(part)
+            assert line.inspect("gige") == part.verdict
+        push(line, "stations = []")
+        line.wait_until(lambda: not camera.ask("read", CONTROL))
+
+
+def test_a_camera_that_begins_to_run_free_is_a_fault_and_is_set_up_again(line, camera):
+    use(line, SMALL)
+    line.wait_for_camera("gige")
+    camera.ask("write", TRIGGER_MODE, 0)
+    line.wait_until(lambda: "no trigger asked for" in line.log_file.read_text())
+    camera.show(part := Part(3, is_bad=True))
+    assert line.inspect("gige") == part.verdict
+
+
+def test_a_camera_is_not_healthy_while_its_frames_are_incomplete(line, camera):
+    camera.show(Part(1), loss=0.3)
+    use(line, SMALL)
+    line.wait_for_problem("packets were lost: ")
+    assert not line.station("gige")["camera"]["up"]
+    camera.show(Part(1))
+    line.wait_for_camera("gige")
+
+
+def test_a_discovered_name_never_reaches_the_resolver(line, camera):
+    """The resolver would turn this name into 127.0.0.9, where there is no camera."""
+    for offset, word in [(0, b"127."), (4, b"9\0\0\0")]:
+        camera.ask("write", USER_NAME + offset, int.from_bytes(word, "big"))
+    use(line, {**SMALL, "url": "genicam://127.9"})
+    line.wait_for_camera("gige")
 
 
 def test_free_run_gives_a_frame_from_after_the_trigger(line, camera):
@@ -215,7 +279,7 @@ def test_a_second_program_is_told_and_every_exit_releases_the_camera(line, camer
 
     with Line(tmp_path, [station("first", SMALL)], models=models) as first:
         first.wait_for_camera("first")
-        use(line, SMALL)
+        use(line, SMALL | {"url": URL})
         line.wait_for_problem("another program controls it")
         push(line, "stations = []")
         line.wait_until(lambda: not line.station("gige"))
