@@ -118,7 +118,7 @@ async fn json_rpc_predicts_from_an_image_a_text_or_records() {
 
 #[tokio::test]
 async fn each_text_is_charged_as_a_call_and_a_table_once() {
-    for (model, body, next_status) in [
+    for (model, body, status) in [
         ("notes", r#"{"texts":["a","b","c","d"]}"#, 429),
         ("notes", "\u{feff}{\"texts\":[\"a\",\"b\",\"c\",\"d\"]}", 429),
         ("ranker", r#"{"query":"q","documents":["a","b","c","d"]}"#, 429),
@@ -126,8 +126,9 @@ async fn each_text_is_charged_as_a_call_and_a_table_once() {
         ("wear", "[[1],[2],[3],[4]]", 200),
     ] {
         let gate = tasks::limited_gate();
+        // More than the burst needs a full quota.
+        assert_eq!(gate.caller().await.get("/v2").await.status, 200);
         let reply = gate.caller().await.post(&format!("/v2/models/{model}/predict"), body).await;
-        assert_eq!(reply.status, 200, "{body}");
-        assert_eq!(gate.caller().await.get("/v2").await.status, next_status, "{body}");
+        assert_eq!(reply.status, status, "{body}");
     }
 }

@@ -188,6 +188,17 @@ async fn each_entry_of_a_batch_is_charged() {
     assert!(reply.as_array().unwrap().iter().all(|answer| answer.get("result").is_some()), "{reply}");
     // Seven more than the burst, and one for the next request.
     assert_eq!(caller.post(ECHO, REQUEST).await.header("ratelimit"), Some("\"client\";r=0;t=8"));
+
+    // Without a full quota, it gets what is left.
+    let other = [("X-Api-Key", "other")];
+    assert_eq!(caller.post_with(ECHO, &other, REQUEST).await.status, 200);
+    let reply = caller.post_with("/rpc", &other, json!(batch).to_string()).await.json();
+    let answers = reply.as_array().unwrap();
+    let (served, refused): (Vec<_>, Vec<_>) =
+        answers.iter().partition(|answer| answer.get("result").is_some());
+    assert_eq!(served.len(), 2, "{reply}");
+    assert!(refused.iter().all(|answer| answer["error"]["data"]["name"] == "RATE_LIMITED"));
+    assert!(refused.iter().all(|answer| 0 < answer["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
 }
 
 #[tokio::test]

@@ -128,11 +128,14 @@ async fn each_text_is_charged_as_a_call() {
     let gate = tasks::limited_gate();
     let mut caller = gate.caller().await;
     let request = |texts: usize| json!({"model": "texts", "input": vec!["a"; texts]}).to_string();
-    assert_eq!(caller.post("/v1/embeddings", request(4)).await.status, 200);
-    let reply = caller.post("/v1/embeddings", request(1)).await;
+    // More than the burst needs a full quota.
+    assert_eq!(caller.get("/v2").await.status, 200);
+    let reply = caller.post("/v1/embeddings", request(4)).await;
     assert_eq!(error(&reply, 429).0, "rate_limit_exceeded");
-    assert!(reply.header("retry-after").is_some());
-    assert_eq!(gate.line.calls.lock().unwrap().len(), 1);
+    assert!(gate.line.calls.lock().unwrap().is_empty());
+    gate.wait(std::time::Duration::from_secs(reply.header("retry-after").unwrap().parse().unwrap())).await;
+    assert_eq!(caller.post("/v1/embeddings", request(4)).await.status, 200);
+    assert_eq!(caller.post("/v1/embeddings", request(1)).await.status, 429);
 }
 
 #[tokio::test]

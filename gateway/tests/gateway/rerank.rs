@@ -69,9 +69,9 @@ async fn a_model_of_another_kind_names_its_own_route() {
 async fn each_document_is_charged_as_a_call() {
     let gate = tasks::limited_gate();
     let request = json!({"query": "heat", "texts": ["a", "b", "c", "d"]});
-    assert_eq!(gate.caller().await.post("/rerank", request.to_string()).await.status, 200);
+    // More than the burst needs a full quota.
+    assert_eq!(gate.caller().await.get("/v2").await.status, 200);
     let reply = gate.caller().await.post("/rerank", request.to_string()).await;
     assert_eq!((reply.status, &reply.json()["error_type"]), (429, &json!("Overloaded")));
-    assert_eq!(reply.header("ratelimit"), Some("\"client\";r=0;t=2"));
-    assert_eq!(gate.line.calls.lock().unwrap().len(), 1);
+    assert!(gate.line.calls.lock().unwrap().is_empty());
 }

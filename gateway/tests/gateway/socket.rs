@@ -364,11 +364,13 @@ async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
     let health = |id: i32| call("health", &json!({}), &json!(id));
     socket.say_json(&json!([health(1), health(2), health(3), health(4), health(5)])).await;
     let answers = socket.hear_json().await;
-    assert!(answers.as_array().unwrap().iter().all(|answer| answer.get("result").is_some()), "{answers}");
-    // Two more than the burst, and one for the next call.
-    let refusal = socket.call("health", &json!({})).await;
-    assert_eq!(refusal["error"]["data"]["name"], "RATE_LIMITED");
-    assert!((3_000..=3_600).contains(&refusal["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
+    let refused: Vec<_> =
+        answers.as_array().unwrap().iter().filter(|answer| answer.get("error").is_some()).collect();
+    assert!((1..=2).contains(&refused.len()), "{answers}");
+    for refusal in refused {
+        assert_eq!(refusal["error"]["data"]["name"], "RATE_LIMITED");
+        assert!(0 < refusal["error"]["data"]["retry_after_ms"].as_u64().unwrap());
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ const BODY_BYTES: RangeInclusive<usize> = 1 << 10..=1 << 30;
 const BYTES_PER_SECOND: RangeInclusive<u32> = 1 << 10..=2 << 30;
 
 /// Requests per second. Below, the time to refill the largest burst would overflow the limiter's clock.
-const RATES: RangeInclusive<f64> = 0.0001..=1_000_000.0;
+const RATES: RangeInclusive<f64> = 0.001..=1_000_000.0;
 
 /// Requests or connections at one time. Each takes memory, and each connection a file of the process.
 const REQUESTS: RangeInclusive<usize> = 1..=65_536;
@@ -345,7 +345,7 @@ If set, it also limits a request that runs in chunks. See docs/operations/large-
     "Connections per address. Raise it behind a proxy."
     gateway.keep_alive: "a duration from 1s to 1h, for example \"60s\"", if |time| KEEP_ALIVES.contains(time);
     "Idle connection timeout. A proxy's own must be shorter."
-    gateway.rate_per_second: live "0 or a number from 0.0001 to 1000000; 0 is unlimited" as AsRate,
+    gateway.rate_per_second: live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATES.contains(rate);
     "Requests per second per client, identified by key or else by address. Further ones get 429. See
 docs/operations/overload.md#rate-limits."
@@ -354,7 +354,7 @@ docs/operations/overload.md#rate-limits."
     gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
         if |bytes| *bytes == 0 || BYTES_PER_SECOND.contains(bytes);
     "Body bytes per second per client."
-    gateway.model_rate_per_second: live "0 or a number from 0.0001 to 1000000; 0 is unlimited" as AsRate,
+    gateway.model_rate_per_second: live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATES.contains(rate);
     "Inferences per second per model, for all clients of this gateway together."
     gateway.cluster_limits: live "true or false";
@@ -585,7 +585,7 @@ mod tests {
             ("gateway.bytes_per_second", "5B"),
             ("gateway.bytes_per_second", "3GiB"),
             ("gateway.model_rate_per_second", "-1"),
-            ("gateway.rate_per_second", "0.00001"),
+            ("gateway.rate_per_second", "0.0009"),
             ("gateway.rate_per_second", "NaN"),
             ("records.models", "a model"),
             ("records.bytes_max", "1MiB"),

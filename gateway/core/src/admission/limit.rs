@@ -1,4 +1,5 @@
-//! Rate limits per client and per model, by GCRA (generic cell rate algorithm). Pure except for the clock.
+//! Rate limits per client and per model, using the `governor` crate's GCRA (generic cell rate algorithm). Pure except
+//! for governor's clock.
 //!
 //! | Limit | Counts | Keyed by |
 //! |---|---|---|
@@ -11,15 +12,17 @@
 //! for its client, and one that the client's limit rejects uses none of the model's shared quota.
 //!
 //! **A lone client that waits as long as it is told is admitted.** A request is charged in stages, as its head, its body
-//! and its items are read, and can be rejected before its cost is known. Two rules make the wait true all the same:
+//! and its items are read. Each stage is decided on the cost so far, as if the earlier ones had taken nothing: it needs
+//! that many tokens, or a full bucket if they exceed the burst. The wait of a rejection covers all three limits.
 //!
-//! - A request needs one token of `client` and of `model`. Whatever else it costs there can become a debt, which delays
-//!   the next request.
-//! - The wait of a rejection covers all three limits, with the worst case for what is not known yet.
+//! A request can be rejected before its items are counted, since the body of a client without tokens is not read. Only
+//! the wait for a full bucket would suit every cost, and it would stall each small request for `burst / rate`. So the
+//! wait is for one token, and the rest is *waived*: the client's next request needs one token, and pays off the others.
 //!
 //! An *unverified name* is a key that a client presents but the cluster did not issue. It counts only together with
 //! its address. Clients can invent names, so only [`NAMES_PER_ADDRESS`] per address get their own quota, and the rest
-//! share the address's. An API key of the cluster has its own quota at any address.
+//! share the address's. [`CLIENTS_PER_NETWORK`] does the same for IPv6 addresses. An API key of the cluster has its own
+//! quota at any address.
 //!
 //! With `gateway.cluster_limits`, the first three limits apply to all gateways together: see `exchange`.
 
@@ -35,8 +38,9 @@ mod store;
 use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use governor::{
-    Quota,
+    Quota, RateLimiter,
     clock::{Clock, Reference as _},
+    middleware::StateInformationMiddleware,
 };
 use lineside_wire::NodeId;
 
@@ -50,7 +54,7 @@ pub(crate) use names::NameHasher;
 pub use report::{Allowance, Allowances, RateLimited};
 pub use shares::Client;
 pub(crate) use shares::{Overload, Shares};
-use store::{Bucket, BucketStore};
+use store::{Bucket, BucketStore, Charge};
 
 #[deprecated(note = "renamed to `Allowance`")]
 #[doc(hidden)]
@@ -62,6 +66,10 @@ const CLIENTS_MAX: usize = 100_000;
 /// Unverified names per address that get their own quota, for the programs on one machine or the machines behind one
 /// router. A larger value lets one machine take more.
 pub(crate) const NAMES_PER_ADDRESS: u32 = 16;
+
+/// Addresses and unverified names per IPv6 /64 that get their own quota; the rest share one. The machines of a LAN share
+/// a /64, but one machine can also use any address in it. A larger value lets that machine take more.
+const CLIENTS_PER_NETWORK: u32 = 256;
 
 /// Interval at which full buckets are evicted.
 pub const FORGET_EVERY: Duration = Duration::from_secs(60);
@@ -100,7 +108,7 @@ pub enum ClientKey {
     OtherModels,
 }
 
-/// Tokio's clock, so that quotas and timeouts follow the same time.
+/// Tokio's clock for governor, so that quotas and timeouts follow the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock;
 
@@ -115,10 +123,11 @@ impl Clock for TokioClock {
 /// Limits each client to a rate with a burst.
 pub struct Limiter<C: Clock = TokioClock> {
     limit: Limit,
+    limiter: RateLimiter<Charge, BucketStore, C, StateInformationMiddleware>,
     store: BucketStore,
     quota: Quota,
     clock: C,
-    /// The origin of the store's timestamps.
+    /// The origin of governor's timestamps, or slightly later.
     start: C::Instant,
 }
 
@@ -158,13 +167,30 @@ fn quota_of_setting(rate: f64, burst: Option<NonZeroU32>) -> Option<Quota> {
     Some(Quota::with_period(interval)?.allow_burst(burst.unwrap_or(one_second)))
 }
 
-fn nanoseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+/// What one stage of a request asks of a bucket.
+#[derive(Clone, Copy)]
+struct Demand {
+    client: ClientKey,
+    count: u64,
+    /// The tokens that the request's earlier stages took from the same bucket.
+    paid: u64,
+}
+
+impl Demand {
+    const fn first(client: ClientKey, count: u64) -> Self {
+        Self { client, count, paid: 0 }
+    }
+
+    const fn total(self) -> u64 {
+        self.paid.saturating_add(self.count)
+    }
 }
 
 impl<C: Clock + Clone> Limiter<C> {
     fn with_clock(limit: Limit, quota: Quota, clients_max: usize, clock: C) -> Self {
-        Self { limit, store: BucketStore::new(clients_max), quota, start: clock.now(), clock }
+        let store = BucketStore::new(clients_max);
+        let limiter = RateLimiter::new(quota, store.clone(), clock.clone());
+        Self { limit, limiter, store, quota, start: clock.now(), clock }
     }
 
     /// Charges `count` tokens, all or none.
@@ -175,80 +201,76 @@ impl<C: Clock + Clone> Limiter<C> {
         if count == 0 {
             return Ok(Allowance::full(self.limit, self.quota));
         }
-        self.charge_if(client, count, count, 0)
+        self.take(Demand::first(client, count))
     }
 
-    /// Charges `count` tokens if the bucket holds `required`, not counting the `paid` ones that the same request took.
-    ///
-    /// Each stage of a request is checked, so that requests that arrive together cannot all run into debt.
-    fn charge_if(
-        &self,
-        client: ClientKey,
-        count: u64,
-        required: u64,
-        paid: u64,
-    ) -> Result<Allowance, RateLimited> {
-        let now = self.now();
-        let decide = |full_at: u64| {
-            let wait = self.wait(full_at.saturating_sub(self.replenish_ns(paid)), required, now);
-            wait.is_zero().then(|| full_at.max(now).saturating_add(self.replenish_ns(count)))
+    fn take(&self, demand: Demand) -> Result<Allowance, RateLimited> {
+        let (granted, remaining) = self.decide(demand, Some(demand.count))?;
+        let unpaid = demand.total() - demand.paid.max(granted.into());
+        if unpaid > 0 {
+            self.store.add_debt(demand.client, self.replenish_time(unpaid));
+        }
+        let excess = demand.total().saturating_sub(granted.into());
+        let debt = self.replenish_time(excess.saturating_sub(remaining.into()));
+        let remaining = remaining.saturating_sub(u32::try_from(excess).unwrap_or(u32::MAX));
+        Ok(Allowance::new(self.limit, self.quota, remaining, debt))
+    }
+
+    /// Like [`Self::take`], but leaves the tokens in the bucket.
+    fn check(&self, demand: Demand) -> Result<Allowance, RateLimited> {
+        let (granted, remaining) = self.decide(demand, None)?;
+        Ok(Allowance::new(self.limit, self.quota, granted + remaining, Duration::ZERO))
+    }
+
+    /// Asks governor for the request's cost so far, up to the burst. Returns the tokens granted, and those that remain.
+    fn decide(&self, demand: Demand, count: Option<u64>) -> Result<(u32, u32), RateLimited> {
+        let charge = Charge { client: demand.client, count, paid: self.replenish_time(demand.paid) };
+        let ask = |tokens: NonZeroU32| match self
+            .limiter
+            .check_key_n(&charge, tokens)
+            .expect("no more than the burst")
+        {
+            Ok(snapshot) => Ok((tokens.get(), snapshot.remaining_burst_capacity())),
+            Err(not_until) => {
+                Err(RateLimited::new(self.limit, self.quota, not_until.wait_time_from(self.clock.now())))
+            }
         };
-        match self.store.charge(client, count, paid == 0, decide) {
-            Ok(full_at) => Ok(self.allowance(full_at, now)),
-            Err(full_at) => Err(RateLimited::new(self.limit, self.quota, self.wait(full_at, required, now))),
+        let total =
+            NonZeroU32::new(u32::try_from(demand.total()).unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN);
+        let tokens = total.min(self.quota.burst_size());
+        match ask(tokens) {
+            Err(_) if tokens.get() > 1 && self.store.is_waived(demand.client, demand.paid == 0) => {
+                ask(NonZeroU32::MIN)
+            }
+            decision => decision,
         }
     }
 
-    /// Returns the time until a bucket holds `required` tokens, or is full if that is more than the burst.
-    fn wait(&self, full_at: u64, required: u64, now: u64) -> Duration {
-        let spare = self.replenish_ns(self.burst().saturating_sub(required));
-        Duration::from_nanos(full_at.saturating_sub(now).saturating_sub(spare))
-    }
-
-    /// Returns the time until `client`, or else every client, has `required` tokens. Later reports do not extend it.
-    fn promise(&self, client: Option<ClientKey>, required: u64) -> Duration {
-        let full_at = client.map_or_else(|| self.store.promise_all(), |client| self.store.promise(client));
-        self.wait(full_at, required, self.now())
-    }
-
-    fn allowance(&self, full_at: u64, now: u64) -> Allowance {
-        let (used, capacity) = (full_at.saturating_sub(now), self.replenish_ns(self.burst()));
-        let remaining =
-            u32::try_from(capacity.saturating_sub(used) / self.replenish_ns(1)).unwrap_or(u32::MAX);
-        Allowance::new(self.limit, self.quota, remaining, Duration::from_nanos(used.saturating_sub(capacity)))
+    /// Returns the time until `client` is admitted with a cost of `count`, or with any if `is_waived`. Later reports do
+    /// not extend it.
+    fn promise(&self, client: ClientKey, count: u64, is_waived: bool) -> Duration {
+        self.store.promise(client, is_waived);
+        self.check(Demand::first(client, count)).err().map_or(Duration::ZERO, |limited| limited.wait)
     }
 
     /// Evicts the buckets that are full again.
     pub fn forget_idle(&self) {
-        self.store.forget_full(self.now());
+        self.limiter.retain_recent();
     }
 
     /// Charges a cluster bucket with `count` tokens that a gateway admitted within the last `age`.
     fn charge_cluster(&self, bucket: Bucket, count: u64, age: Duration) {
         // Usage that may be older than `DELAY_MAX` is discounted by what was replenished in the excess time.
-        let cost = self.replenish_ns(count).saturating_sub(nanoseconds(age.saturating_sub(DELAY_MAX)));
-        let ahead_max = nanoseconds(self.replenish_time(self.burst()) + DEBT_MAX + DELAY_MAX);
-        let now = self.now();
-        let latest = now.saturating_add(ahead_max);
-        self.store.charge_cluster(bucket, |full_at| full_at.max(now).saturating_add(cost).min(latest));
+        let cost = self.replenish_time(count).saturating_sub(age.saturating_sub(DELAY_MAX));
+        let ahead_max = self.replenish_time(self.quota.burst_size().get().into()) + DEBT_MAX + DELAY_MAX;
+        let now = Duration::from(self.clock.now().duration_since(self.start));
+        self.store.charge_cluster(bucket, |full_at| (full_at.max(now) + cost).min(now + ahead_max));
     }
 
+    /// Returns the time to replenish `count` tokens. As in governor, each takes at least a nanosecond.
     fn replenish_time(&self, count: u64) -> Duration {
-        Duration::from_nanos(self.replenish_ns(count))
-    }
-
-    /// Returns the time to replenish `count` tokens. Each takes at least a nanosecond.
-    fn replenish_ns(&self, count: u64) -> u64 {
-        nanoseconds(self.quota.replenish_interval()).max(1).saturating_mul(count)
-    }
-
-    fn burst(&self) -> u64 {
-        self.quota.burst_size().get().into()
-    }
-
-    /// Returns the nanoseconds since [`Self::start`].
-    fn now(&self) -> u64 {
-        self.clock.now().duration_since(self.start).as_u64()
+        let interval_ns = u64::try_from(self.quota.replenish_interval().as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(interval_ns.max(1).saturating_mul(count))
     }
 }
 
@@ -306,58 +328,77 @@ impl<C: Clock + Clone> Limits<C> {
         model_key: impl FnOnce(&str, &dyn Fn(ClientKey) -> bool) -> ClientKey,
         allowances: &mut Allowances,
     ) -> Result<(), RateLimited> {
-        let model = self.model.as_deref().zip(cost.model);
-        let model =
-            model.map(|(limiter, name)| (limiter, model_key(name, &|key| limiter.store.contains(key))));
-        let overdraw = |limiter: &Limiter<C>, key: ClientKey, count: u64, paid: u64| match batch {
-            Some(batch) => batch.charge(key, count, |paid| limiter.charge_if(key, count, 1, paid)),
-            None => limiter.charge_if(key, count, 1, paid),
-        };
+        let client_limiter = key_limiter.or(self.client.as_deref());
+        if client_limiter.is_none() && self.bytes.is_none() && self.model.is_none() {
+            return Ok(());
+        }
+        // Items without a call belong to one that was charged on arrival.
+        let paid = batch.map_or(u64::from(cost.calls == 0), |batch| batch.paid(client));
+        let calls = Demand { client, count: u64::from(cost.calls) + u64::from(cost.items), paid };
+        let model = self.model.as_deref().zip(cost.model).map(|(limiter, name)| {
+            let key = model_key(name, &|key| limiter.store.contains(key));
+            (limiter, Demand { client: key, count: 1, paid: batch.map_or(0, |batch| batch.paid(key)) })
+        });
+        let all = [
+            client_limiter.map(|limiter| (limiter, calls)),
+            self.bytes.as_deref().map(|limiter| (limiter, Demand::first(client, cost.bytes))),
+            model,
+        ];
+        let demands = || all.iter().flatten().filter(|(_, demand)| demand.count > 0);
+        let has_items = cost.items > 0;
         let with_wait = |limited: RateLimited| {
-            limited.at_least(self.promise(client, key_limiter, cost.bytes, model.map(|(_, key)| key)))
+            let (known_calls, model) =
+                (has_items.then_some(calls.total()), model.map(|(_, demand)| demand.client));
+            limited.at_least(self.promise(client, key_limiter, known_calls, cost.bytes, model))
         };
-        if let Some(limiter) = key_limiter.or(self.client.as_deref())
-            && (cost.calls > 0 || cost.items > 0)
+        // There are no refunds, so items are charged only if no later limit rejects them.
+        if has_items
+            && let Some(limited) = demands().find_map(|(limiter, demand)| limiter.check(*demand).err())
         {
-            // Items without a call belong to one that was charged on arrival.
-            let (count, paid) = (u64::from(cost.calls) + u64::from(cost.items), u64::from(cost.calls == 0));
-            allowances.note(overdraw(limiter, client, count, paid)).map_err(with_wait)?;
+            return allowances.note(Err(limited)).map_err(with_wait);
         }
-        if let Some(limiter) = &self.bytes
-            && cost.bytes > 0
-        {
-            allowances.note(limiter.charge(client, cost.bytes)).map_err(with_wait)?;
-        }
-        if let Some((limiter, key)) = model {
-            allowances.note(overdraw(limiter, key, 1, 0)).map_err(with_wait)?;
+        for (limiter, demand) in demands() {
+            allowances.note(limiter.take(*demand)).map_err(with_wait)?;
+            if let Some(batch) = batch.filter(|_| limiter.limit != Limit::ClientBytes) {
+                batch.add(demand.client, demand.count);
+            }
         }
         Ok(())
     }
 
-    /// Returns the time after which every limit admits a request of `client`.
+    /// Returns the time after which every limit admits the request of `client` that was just rejected.
     ///
-    /// `bytes` is 0 while the body is not known, which may then need the whole bucket: one second's worth. Without
-    /// `model`, the request may name any.
+    /// Without `calls`, all but one are waived. `bytes` is 0 while the body is not known, which may then need the whole
+    /// bucket: one second's worth. Without `model`, the request may name any.
     fn promise(
         &self,
         client: ClientKey,
         key_limiter: Option<&Limiter<C>>,
+        calls: Option<u64>,
         bytes: u64,
         model: Option<ClientKey>,
     ) -> Duration {
-        let bytes = if bytes == 0 { u64::MAX } else { bytes };
+        let (is_waived, bytes) = (calls.is_none(), if bytes == 0 { u64::MAX } else { bytes });
+        let client_limiter = key_limiter.or(self.client.as_deref());
         let waits = [
-            key_limiter.or(self.client.as_deref()).map(|limiter| limiter.promise(Some(client), 1)),
-            self.bytes.as_deref().map(|limiter| limiter.promise(Some(client), bytes)),
-            self.model.as_deref().map(|limiter| limiter.promise(model, 1)),
+            client_limiter.map(|limiter| limiter.promise(client, calls.unwrap_or(1), is_waived)),
+            self.bytes.as_deref().map(|limiter| limiter.promise(client, bytes, false)),
+            self.model.as_deref().map(|limiter| {
+                limiter.promise(
+                    model.unwrap_or_else(|| limiter.store.promise_models(is_waived)),
+                    1,
+                    is_waived,
+                )
+            }),
         ];
         waits.into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// Returns what is left of the `client` limit, if there is one, without charging it.
-    fn allowance(&self, client: ClientKey, key_limiter: Option<&Limiter<C>>) -> Option<Allowance> {
-        let limiter = key_limiter.or(self.client.as_deref())?;
-        Some(limiter.allowance(limiter.store.full_at(client), limiter.now()))
+    /// Records what is left of the `client` limit, if there is one, without charging it.
+    fn report(&self, client: ClientKey, key_limiter: Option<&Limiter<C>>, allowances: &mut Allowances) {
+        if let Some(limiter) = key_limiter.or(self.client.as_deref()) {
+            let _only_reported = allowances.note(limiter.check(Demand::first(client, 1)));
+        }
     }
 
     pub fn forget_idle(&self) {

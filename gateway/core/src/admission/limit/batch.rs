@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::{Allowance, ClientKey, RateLimited};
+use super::ClientKey;
 
 /// The tokens that a batch has paid to its client's bucket and to each model's. Clones share them.
 #[derive(Clone, Debug)]
@@ -20,17 +20,11 @@ impl Batch {
         Self(Arc::new(Mutex::new(HashMap::from([(client, paid)]))))
     }
 
-    /// Calls `charge` with what the batch has paid to `key`, and adds `count` if it succeeds.
-    pub(super) fn charge(
-        &self,
-        key: ClientKey,
-        count: u64,
-        charge: impl FnOnce(u64) -> Result<Allowance, RateLimited>,
-    ) -> Result<Allowance, RateLimited> {
-        let mut payments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let paid = payments.entry(key).or_default();
-        let allowance = charge(*paid)?;
-        *paid += count;
-        Ok(allowance)
+    pub(super) fn paid(&self, key: ClientKey) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&self, key: ClientKey, count: u64) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default() += count;
     }
 }

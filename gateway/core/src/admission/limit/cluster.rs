@@ -146,7 +146,7 @@ mod tests {
             Shared::new(GatewayConfig { rate_per_second, ..GatewayConfig::default() }).limits.limit_settings()
         };
         assert_eq!(settings(900.0), [900, 100, 0, 0]);
-        let fractional = [0.0001, 0.5, 1.5].map(|rate| settings(rate)[0]);
+        let fractional = [0.001, 0.5, 1.5].map(|rate| settings(rate)[0]);
         assert!(1_000_000 < fractional[0] && fractional[0] < fractional[1] && fractional[1] < fractional[2]);
     }
 

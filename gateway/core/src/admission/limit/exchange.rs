@@ -1,7 +1,7 @@
 //! Cluster-wide rate limits: counts what this gateway admits, and charges what its peers report. Pure.
 //!
 //! ```text
-//! request ─► limiter ──► pending usage ─► counters ─► report ─► peers
+//! request ─► governor ─► pending usage ─► counters ─► report ─► peers
 //!               ▲             │
 //!               └── cluster bucket ◄─ counter deltas ◄─ reports of peers
 //! ```

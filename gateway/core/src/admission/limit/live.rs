@@ -87,15 +87,13 @@ impl RateLimits {
     /// Records the remaining quota of `caller` in `allowances`, without charging it.
     pub fn report(&self, caller: &Caller, allowances: &mut Allowances) {
         let keys = self.keys.load();
-        if let Some(allowance) = self.limits.load().allowance(caller.charged, limiter_of(&keys, caller)) {
-            allowances.record(allowance);
-        }
+        self.limits.load().report(caller.charged, limiter_of(&keys, caller), allowances);
     }
 
     /// Returns the time after which every limit admits any request of `caller`, who has been rejected.
     pub fn retry_after(&self, caller: &Caller) -> Duration {
         let keys = self.keys.load();
-        self.limits.load().promise(caller.charged, limiter_of(&keys, caller), 0, None)
+        self.limits.load().promise(caller.charged, limiter_of(&keys, caller), None, 0, None)
     }
 }
 

@@ -148,16 +148,12 @@ impl Allowances {
                 Allowance { remaining: 0, reset_seconds, ..Allowance::full(limit, quota) }
             }
         };
-        self.record(allowance);
-        result.map(drop)
-    }
-
-    pub(super) fn record(&mut self, allowance: Allowance) {
         if let Some(slot) =
             self.0.iter_mut().find(|slot| slot.is_none_or(|existing| existing.limit == allowance.limit))
         {
             *slot = Some(allowance);
         }
+        result.map(drop)
     }
 
     /// Returns whether no limit was charged.

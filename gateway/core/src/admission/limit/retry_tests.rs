@@ -153,7 +153,7 @@ impl Cluster {
         });
         match waits.min() {
             None => Ok(()),
-            Some(wait) if batch.is_some() => Err(wait.max(limits.promise(self.client, None, 0, None))),
+            Some(wait) if batch.is_some() => Err(wait.max(limits.promise(self.client, None, None, 0, None))),
             Some(wait) => Err(wait),
         }
     }

@@ -1,7 +1,7 @@
-//! The state of one limiter: a bounded, sharded map of buckets.
+//! The state store for governor: a bounded, sharded map of buckets.
 //!
-//! A bucket's state is the time at which it is full again, GCRA's theoretical arrival time, in nanoseconds. Unverified
-//! clients that do not fit into the map share one overflow bucket.
+//! A bucket's state is the time at which it is full again, GCRA's theoretical arrival time. Unverified clients and
+//! models that do not fit into the map share one overflow bucket.
 
 use std::{
     collections::{
@@ -9,15 +9,26 @@ use std::{
         hash_map::{Entry, RandomState},
     },
     hash::BuildHasher,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
+use governor::{
+    nanos::Nanos,
+    state::{StateStore, keyed::ShrinkableKeyedStateStore},
+};
 use lineside_wire::NodeId;
 
-use super::{ClientKey, DELAY_MAX, NAMES_PER_ADDRESS, nanoseconds};
+use super::{CLIENTS_PER_NETWORK, ClientKey, DELAY_MAX, NAMES_PER_ADDRESS, network_key};
 
 /// Number of separately locked shards, so that the gateway's threads rarely contend.
 pub(super) const SHARDS: usize = 16;
+
+/// Latest time at which a bucket is full, after 292 years. It leaves governor's arithmetic room for any burst.
+const FULL_AT_MAX: u64 = u64::MAX / 2;
+
+/// Models per shard that a wait for an unknown model covers. Under a route's wildcard, clients can invent any number.
+const PROMISED_MODELS_MAX: usize = 64;
 
 /// The key of a bucket, as gateways report it to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -30,6 +41,41 @@ pub(super) enum Bucket {
     OtherModels,
 }
 
+/// The key that governor passes to the store. It carries the count, so that recording usage needs no second lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Charge {
+    pub(super) client: ClientKey,
+    /// `None` asks for governor's decision without taking any token.
+    pub(super) count: Option<u64>,
+    /// The time to replenish what the request's earlier stages took. governor sees the bucket without it.
+    pub(super) paid: Duration,
+}
+
+/// Unverified clients that one machine can invent, so that only some of them get their own bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Group {
+    /// The names at an address.
+    Address(u128),
+    /// The addresses and names in an IPv6 /64.
+    Network(u128),
+}
+
+impl Group {
+    /// Returns the groups that the bucket of a client at `address` counts in.
+    fn all(bucket: Bucket, address: u128) -> impl Iterator<Item = Self> {
+        let network = network_key(address);
+        let of_name = matches!(bucket, Bucket::Name(_)).then_some(Self::Address(address));
+        of_name.into_iter().chain((network != address).then_some(Self::Network(network)))
+    }
+
+    const fn capacity(self) -> u32 {
+        match self {
+            Self::Address(_) => NAMES_PER_ADDRESS,
+            Self::Network(_) => CLIENTS_PER_NETWORK,
+        }
+    }
+}
+
 #[derive(Default)]
 struct Shard {
     states: HashMap<Bucket, State>,
@@ -39,35 +85,43 @@ struct Shard {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    full_at: u64,
+    full_at: Nanos,
     /// When the cluster bucket, which is charged with the usage of all gateways, is full again.
-    cluster_full_at: u64,
-    /// Whether a rejected client was told a wait. The next request is then checked without the reports that came since.
+    cluster_full_at: Nanos,
+    /// For an unverified client that counts in its [`Group`]s, its address.
+    address: Option<u128>,
+    /// Whether a rejected client was told a wait. The next request is checked without the reports that came since.
     is_promised: bool,
-    /// For an unverified name, the address whose [`NAMES_PER_ADDRESS`] it counts against.
-    name_address: Option<u128>,
+    /// Whether that wait was for one token, because the cost was unknown. The next request then needs no more.
+    is_next_waived: bool,
+    /// Whether the latest request was that one.
+    is_latest_waived: bool,
 }
 
 impl State {
     /// Returns when the bucket is full, with its debt raised to match the cluster bucket's.
-    fn full_at_with_reports(&self) -> u64 {
-        self.full_at.max(self.cluster_full_at.saturating_sub(nanoseconds(DELAY_MAX)))
+    fn full_at_with_reports(&self) -> Nanos {
+        self.full_at.max(self.cluster_full_at.saturating_sub(DELAY_MAX.into()))
     }
 
-    fn promise(&mut self) -> u64 {
+    fn promise(&mut self, is_waived: bool) {
         self.full_at = self.full_at_with_reports();
         self.is_promised = true;
-        self.full_at
+        self.is_next_waived |= is_waived;
     }
 }
 
-/// The buckets of one limiter.
-pub(super) struct BucketStore {
+/// A shared handle to the buckets of one limiter.
+#[derive(Clone)]
+pub(super) struct BucketStore(Arc<Inner>);
+
+struct Inner {
     shards: Vec<Mutex<Shard>>,
     shard_capacity: usize,
-    /// Number of name buckets per address, so never more entries than buckets. Locked after the shard.
-    name_counts: Mutex<HashMap<u128, u32>>,
-    overflow: Mutex<u64>,
+    /// Number of buckets per group, so at most two entries per bucket. Locked after the shard, and only for a bucket
+    /// that is new or evicted.
+    group_sizes: Mutex<HashMap<Group, u32>>,
+    overflow: Mutex<State>,
     hasher: RandomState,
 }
 
@@ -78,196 +132,75 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl BucketStore {
     pub(super) fn new(clients_max: usize) -> Self {
-        Self {
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            shard_capacity: clients_max.div_ceil(SHARDS),
-            name_counts: Mutex::default(),
-            overflow: Mutex::default(),
-            hasher: RandomState::new(),
-        }
+        Self(Arc::new(Inner::new(clients_max)))
     }
 
     /// Returns whether `client`, which must not be a [`ClientKey::Name`], has its own bucket.
     pub(super) fn contains(&self, client: ClientKey) -> bool {
         let bucket = Bucket::from(client);
-        lock(self.shard(bucket)).states.contains_key(&bucket)
+        lock(self.0.shard(bucket)).states.contains_key(&bucket)
     }
 
-    /// Charges `count` tokens if `decide` maps the time at which the bucket is full to a new one. Returns the new time,
-    /// or else the old one as the error.
-    ///
-    /// Reports of other gateways apply only to a request's first charge, so that they cannot reject it halfway.
-    pub(super) fn charge(
-        &self,
-        client: ClientKey,
-        count: u64,
-        is_first: bool,
-        decide: impl Fn(u64) -> Option<u64>,
-    ) -> Result<u64, u64> {
-        let bucket = match client {
-            ClientKey::Name { name, address } => {
-                if let Some(outcome) =
-                    self.update(Bucket::Name(name), Some(address), count, is_first, &decide)
-                {
-                    return outcome;
+    /// Postpones the refill of an admitted client's bucket by `debt`.
+    pub(super) fn add_debt(&self, client: ClientKey, debt: Duration) {
+        self.0.update(client, |state| {
+            let full_at = state.full_at.as_u64().saturating_add(Nanos::from(debt).as_u64());
+            state.full_at = full_at.min(FULL_AT_MAX).into();
+            ((), None)
+        });
+    }
+
+    /// Records that `client` is told a wait, which is for one token only if `is_waived`.
+    pub(super) fn promise(&self, client: ClientKey, is_waived: bool) {
+        self.0.update(client, |state| {
+            state.promise(is_waived);
+            ((), None)
+        });
+    }
+
+    /// Like [`Self::promise`] for every model. Returns the one with the longest wait.
+    pub(super) fn promise_models(&self, is_waived: bool) -> ClientKey {
+        let (mut latest, mut model) = (Nanos::default(), ClientKey::OtherModels);
+        for shard in &self.0.shards {
+            for (bucket, state) in lock(shard).states.iter_mut().take(PROMISED_MODELS_MAX) {
+                state.promise(is_waived);
+                if latest < state.full_at {
+                    latest = state.full_at;
+                    model = match *bucket {
+                        Bucket::Model(name) => ClientKey::Model(name),
+                        _ => ClientKey::OtherModels,
+                    };
                 }
-                Bucket::Address(address)
-            }
-            other => Bucket::from(other),
-        };
-        self.update(bucket, None, count, is_first, &decide).expect("only names are limited per address")
-    }
-
-    /// Returns when the bucket that `client` would be charged to is full.
-    pub(super) fn full_at(&self, client: ClientKey) -> u64 {
-        self.visit(client, |state| state.full_at_with_reports())
-    }
-
-    /// Like [`Self::full_at`], and exempts the bucket's next request from later reports.
-    pub(super) fn promise(&self, client: ClientKey) -> u64 {
-        self.visit(client, State::promise)
-    }
-
-    /// Like [`Self::promise`] for all buckets. Only for models, which are few.
-    pub(super) fn promise_all(&self) -> u64 {
-        let mut latest = 0;
-        for shard in &self.shards {
-            for state in lock(shard).states.values_mut() {
-                latest = state.promise().max(latest);
             }
         }
-        latest
+        model
+    }
+
+    /// Returns whether a request needs only one token, at its first charge or at a later one.
+    pub(super) fn is_waived(&self, client: ClientKey, is_first: bool) -> bool {
+        self.0.update(client, |state| {
+            (if is_first { state.is_next_waived } else { state.is_latest_waived }, None)
+        })
     }
 
     /// Takes the usage since the last call. The first call starts the counting.
     pub(super) fn take_pending(&self) -> impl Iterator<Item = (Bucket, u64)> {
-        self.shards.iter().filter_map(|shard| lock(shard).pending.replace(HashMap::new())).flatten()
+        self.0.shards.iter().filter_map(|shard| lock(shard).pending.replace(HashMap::new())).flatten()
     }
 
     pub(super) fn stop_counting(&self) {
-        self.shards.iter().for_each(|shard| lock(shard).pending = None);
+        self.0.shards.iter().for_each(|shard| lock(shard).pending = None);
     }
 
     /// Advances the time at which a cluster bucket is full.
-    pub(super) fn charge_cluster(&self, bucket: Bucket, advance: impl FnOnce(u64) -> u64) {
-        let states = &mut lock(self.shard(bucket)).states;
+    pub(super) fn charge_cluster(&self, bucket: Bucket, advance: impl FnOnce(Duration) -> Duration) {
+        let states = &mut lock(self.0.shard(bucket)).states;
         // Clients of other gateways must not push local clients into the overflow bucket.
-        if self.shard_capacity / 2 <= states.len() && !states.contains_key(&bucket) {
+        if self.0.shard_capacity / 2 <= states.len() && !states.contains_key(&bucket) {
             return;
         }
         let state = states.entry(bucket).or_default();
-        state.cluster_full_at = advance(state.cluster_full_at);
-    }
-
-    /// Evicts the buckets that are full at `now`.
-    pub(super) fn forget_full(&self, now: u64) {
-        for shard in &self.shards {
-            lock(shard).states.retain(|_, state| {
-                let keep = now < state.full_at.max(state.cluster_full_at);
-                if let Some(address) = state.name_address.filter(|_| !keep) {
-                    self.remove_name(address);
-                }
-                keep
-            });
-        }
-    }
-
-    #[cfg(test)]
-    pub(super) fn bucket_count(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).states.len()).sum()
-    }
-
-    fn shard(&self, bucket: Bucket) -> &Mutex<Shard> {
-        &self.shards[(self.hasher.hash_one(bucket) % SHARDS as u64) as usize]
-    }
-
-    /// Whether `bucket` may be created. A flood of addresses or names must not make verified clients share a quota, and
-    /// the cluster itself bounds their number.
-    fn has_room(&self, shard: &Shard, bucket: Bucket) -> bool {
-        shard.states.len() < self.shard_capacity || !matches!(bucket, Bucket::Name(_) | Bucket::Address(_))
-    }
-
-    /// Counts one more name against `address`, unless it has reached [`NAMES_PER_ADDRESS`].
-    fn try_add_name(&self, address: u128) -> bool {
-        let mut name_counts = lock(&self.name_counts);
-        let names = name_counts.entry(address).or_default();
-        let has_room = *names < NAMES_PER_ADDRESS;
-        *names += u32::from(has_room);
-        has_room
-    }
-
-    fn remove_name(&self, address: u128) {
-        let mut name_counts = lock(&self.name_counts);
-        if let Some(names) = name_counts.get_mut(&address) {
-            *names = names.saturating_sub(1);
-            if *names == 0 {
-                name_counts.remove(&address);
-            }
-        }
-    }
-
-    /// Returns the latest time that `read` gives for the buckets that [`Self::charge`] would check. It creates none.
-    fn visit(&self, client: ClientKey, read: fn(&mut State) -> u64) -> u64 {
-        let bucket = Bucket::from(client);
-        let mut shard = lock(self.shard(bucket));
-        let has_room = self.has_room(&shard, bucket);
-        let (full_at, is_counted) = match shard.states.get_mut(&bucket) {
-            Some(state) => (read(state), state.name_address.is_some()),
-            None if has_room => (0, false),
-            None => return *lock(&self.overflow),
-        };
-        drop(shard);
-        let is_crowded = |address: u128| {
-            lock(&self.name_counts).get(&address).is_some_and(|names| NAMES_PER_ADDRESS <= *names)
-        };
-        match client {
-            ClientKey::Name { address, .. } if !is_counted && is_crowded(address) => {
-                full_at.max(self.visit(ClientKey::Address(address), read))
-            }
-            _ => full_at,
-        }
-    }
-
-    /// Applies `decide` to a bucket, creating it if the shard has room.
-    ///
-    /// Returns `None` if the bucket is a new name and `name_address` has reached [`NAMES_PER_ADDRESS`].
-    fn update(
-        &self,
-        bucket: Bucket,
-        name_address: Option<u128>,
-        count: u64,
-        is_first: bool,
-        decide: &impl Fn(u64) -> Option<u64>,
-    ) -> Option<Result<u64, u64>> {
-        let mut shard = lock(self.shard(bucket));
-        let has_room = self.has_room(&shard, bucket);
-        let entry = shard.states.entry(bucket);
-        let state = match &entry {
-            Entry::Occupied(existing) => *existing.get(),
-            Entry::Vacant(_) if has_room => State::default(),
-            Entry::Vacant(_) => {
-                drop(shard);
-                let mut overflow = lock(&self.overflow);
-                let Some(full_at) = decide(*overflow) else { return Some(Err(*overflow)) };
-                *overflow = full_at;
-                return Some(Ok(full_at));
-            }
-        };
-        let before =
-            if is_first && !state.is_promised { state.full_at_with_reports() } else { state.full_at };
-        let Some(full_at) = decide(before) else { return Some(Err(before)) };
-        // A name known only from other gateways' reports counts against its address like a new one.
-        if state.name_address.is_none() && name_address.is_some_and(|address| !self.try_add_name(address)) {
-            return None;
-        }
-        let (name_address, is_promised) =
-            (state.name_address.or(name_address), state.is_promised && !is_first);
-        *entry.or_default() = State { full_at, is_promised, name_address, ..state };
-        if let Some(pending) = shard.pending.as_mut().filter(|pending| pending.len() <= self.shard_capacity) {
-            let used = pending.entry(bucket).or_default();
-            *used = used.saturating_add(count);
-        }
-        Some(Ok(full_at))
+        state.cluster_full_at = advance(state.cluster_full_at.into()).into();
     }
 }
 
@@ -282,5 +215,136 @@ impl From<ClientKey> for Bucket {
             // `Paid` is never charged, so its mapping is arbitrary.
             ClientKey::OtherModels | ClientKey::Paid => Self::OtherModels,
         }
+    }
+}
+
+impl Inner {
+    fn new(clients_max: usize) -> Self {
+        Self {
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            shard_capacity: clients_max.div_ceil(SHARDS),
+            group_sizes: Mutex::default(),
+            overflow: Mutex::default(),
+            hasher: RandomState::new(),
+        }
+    }
+
+    fn shard(&self, bucket: Bucket) -> &Mutex<Shard> {
+        &self.shards[(self.hasher.hash_one(bucket) % SHARDS as u64) as usize]
+    }
+
+    /// Removes an evicted bucket from its groups.
+    fn leave_groups(&self, bucket: Bucket, address: u128) {
+        let mut sizes = lock(&self.group_sizes);
+        for group in Group::all(bucket, address) {
+            if let Some(size) = sizes.remove(&group).filter(|size| 1 < *size) {
+                sizes.insert(group, size - 1);
+            }
+        }
+    }
+
+    /// Applies `change` to the bucket that `client` is charged to.
+    ///
+    /// `change` also returns the tokens that it took. Only taking tokens creates a bucket.
+    fn update<T>(&self, mut client: ClientKey, change: impl FnOnce(&mut State) -> (T, Option<u64>)) -> T {
+        loop {
+            let bucket = Bucket::from(client);
+            let mut shard = lock(self.shard(bucket));
+            let Shard { states, pending } = &mut *shard;
+            // A flood of addresses must not make verified clients share a quota. The cluster bounds their number.
+            let has_room =
+                states.len() < self.shard_capacity || matches!(bucket, Bucket::Peer(_) | Bucket::Key(_));
+            let entry = states.entry(bucket);
+            let mut state = match &entry {
+                Entry::Occupied(existing) => *existing.get(),
+                Entry::Vacant(_) if has_room => State::default(),
+                Entry::Vacant(_) => return change(&mut lock(&self.overflow)).0,
+            };
+            // A client known only from other gateways' reports joins its groups like a new one.
+            let joining = match client {
+                ClientKey::Name { address, .. } | ClientKey::Address(address) if state.address.is_none() => {
+                    Some((address, lock(&self.group_sizes)))
+                }
+                _ => None,
+            };
+            if let Some((address, sizes)) = &joining
+                && Group::all(bucket, *address)
+                    .any(|group| sizes.get(&group).is_some_and(|size| group.capacity() <= *size))
+            {
+                // A name shares its address's bucket, and an address its network's, which is in no group.
+                let is_name = matches!(bucket, Bucket::Name(_));
+                client = ClientKey::Address(if is_name { *address } else { network_key(*address) });
+                continue;
+            }
+            let (outcome, taken) = change(&mut state);
+            let Some(count) = taken else {
+                entry.and_modify(|existing| *existing = state);
+                return outcome;
+            };
+            if let Some((address, mut sizes)) = joining {
+                state.address = Some(address);
+                for group in Group::all(bucket, address) {
+                    *sizes.entry(group).or_default() += 1;
+                }
+            }
+            *entry.or_default() = state;
+            if let Some(pending) = pending.as_mut().filter(|pending| pending.len() <= self.shard_capacity) {
+                let used = pending.entry(bucket).or_default();
+                *used = used.saturating_add(count);
+            }
+            return outcome;
+        }
+    }
+}
+
+impl StateStore for BucketStore {
+    type Key = Charge;
+
+    fn measure_and_replace<T, F, E>(&self, charge: &Charge, decide: F) -> Result<T, E>
+    where
+        F: Fn(Option<Nanos>) -> Result<(T, Nanos), E>,
+    {
+        let Charge { client, count, paid } = *charge;
+        let is_first = paid.is_zero();
+        self.0.update(client, |state| {
+            // Reports apply only to a request's first charge, so that they cannot reject it halfway.
+            let full_at =
+                if is_first && !state.is_promised { state.full_at_with_reports() } else { state.full_at };
+            let (outcome, next) = match decide(Some(full_at.saturating_sub(paid.into()))) {
+                Ok(admitted) => admitted,
+                Err(rejection) => return (Err(rejection), None),
+            };
+            if count.is_some() {
+                // governor's time includes what was paid only up to the tokens that it was asked for.
+                state.full_at = next.max(full_at);
+                if is_first {
+                    state.is_promised = false;
+                    state.is_latest_waived = std::mem::take(&mut state.is_next_waived);
+                }
+            }
+            (Ok(outcome), count)
+        })
+    }
+}
+
+impl ShrinkableKeyedStateStore<Charge> for BucketStore {
+    fn retain_recent(&self, drop_below: Nanos) {
+        for shard in &self.0.shards {
+            lock(shard).states.retain(|bucket, state| {
+                let keep = drop_below < state.full_at.max(state.cluster_full_at);
+                if let Some(address) = state.address.filter(|_| !keep) {
+                    self.0.leave_groups(*bucket, address);
+                }
+                keep
+            });
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.0.shards.iter().map(|shard| lock(shard).states.len()).sum()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 }

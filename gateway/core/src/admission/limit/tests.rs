@@ -105,7 +105,7 @@ fn who_invents_names_gets_a_bounded_share_and_nobody_else_pays() {
     let flood = |from: u32| (from..from + 2_000).filter(|i| limiter.charge(invented(*i), 1).is_ok()).count();
     // Each name once: so many have a quota of their own, the others share that of the address.
     assert_eq!(flood(0), NAMES_PER_ADDRESS as usize + 5);
-    assert_eq!(limiter.store.bucket_count(), NAMES_PER_ADDRESS as usize + 1);
+    assert_eq!(limiter.limiter.len(), NAMES_PER_ADDRESS as usize + 1);
     assert!(limiter.charge(nameless("10.0.0.1"), 1).is_err());
     // Names that came before, names of other machines and keys of the cluster are served on.
     assert!(limiter.charge(invented(0), 1).is_ok());
@@ -123,7 +123,7 @@ fn who_invents_names_gets_a_bounded_share_and_nobody_else_pays() {
     assert!(served <= rates, "{served} were served, but {rates} is the most");
     clock.advance(FORGET_EVERY);
     limiter.forget_idle();
-    assert_eq!(limiter.store.bucket_count(), 0);
+    assert_eq!(limiter.limiter.len(), 0);
 }
 
 #[test]
@@ -133,6 +133,25 @@ fn machines_of_one_ipv6_network_have_their_own_quotas_and_share_its_connections(
     assert_eq!(address_key(address(first)), address_key(address(second)));
     assert_ne!(address_key(address(first)), address_key(address(other)));
     assert_eq!(nameless("::ffff:10.0.0.1"), nameless("10.0.0.1"));
+}
+
+#[test]
+fn an_ipv6_machine_cannot_multiply_itself_without_bound_within_its_network() {
+    let (limiter, clock) = limiter(1, 1, 100_000);
+    let network = machine_key(address("fd00:1:2:3::"));
+    let own = CLIENTS_PER_NETWORK as usize;
+    for has_names in [false, true] {
+        let rotated = |host: u64| {
+            let address = network | u128::from(host);
+            if has_names { ClientKey::Name { name: host, address } } else { ClientKey::Address(address) }
+        };
+        // So many have a quota of their own, and the others share that of the network.
+        assert_eq!((1..2_000).filter(|host| limiter.charge(rotated(*host), 1).is_ok()).count(), own + 1);
+        assert_eq!(limiter.limiter.len(), own + 1);
+        assert!(limiter.charge(nameless("fd00:1:2:4::1"), 1).is_ok(), "another network");
+        clock.advance(FORGET_EVERY);
+        limiter.forget_idle();
+    }
 }
 
 #[test]
@@ -148,17 +167,52 @@ fn a_rate_below_one_admits_a_request_per_interval() {
     assert_eq!(quota_of_setting(0.0, None), None);
 }
 
-#[test]
-fn of_large_requests_that_arrive_together_only_one_runs_into_debt() {
-    let limits = limits(10, 100, 100);
-    let charge = |cost| {
+/// Charges a request to a model in two stages: its head, and then its further texts.
+fn embed(limits: &Limits<FakeRelativeClock>, texts: u32) -> Result<(), (Limit, Duration)> {
+    let stages = [Cost::ONE, Cost { calls: 0, items: texts - 1, bytes: 0, model: Some("texts") }];
+    stages.into_iter().try_for_each(|cost| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
-        limits.charge(ClientKey::Key([1; 8]), None, None, cost, key, &mut Allowances::default())
-    };
-    let (head, texts) = (Cost::ONE, Cost { calls: 0, items: 999, ..Cost::ONE });
-    assert!(charge(head).is_ok() && charge(head).is_ok() && charge(texts).is_ok());
-    // 1,001 tokens are used, of which 10 were there, and the next request needs one.
-    assert_eq!(charge(texts).unwrap_err().retry_after, Duration::from_secs(992));
+        let charged =
+            limits.charge(ClientKey::Key([1; 8]), None, None, cost, key, &mut Allowances::default());
+        charged.map_err(|limited| (limited.limit, limited.retry_after))
+    })
+}
+
+#[test]
+fn more_texts_than_the_burst_need_a_full_quota_unless_the_wait_was_told_before_they_were_counted() {
+    let (client, clock) = limiter(1, 10, 100);
+    let limits = Limits { client: Some(Arc::new(client)), bytes: None, model: None };
+    let told = |seconds: u64| Err::<(), _>((Limit::Client, Duration::from_secs(seconds)));
+    assert_eq!(embed(&limits, 1), Ok(()));
+    // A rejected request costs one token, which its wait includes. Coming early does not help.
+    assert_eq!([embed(&limits, 1_000), embed(&limits, 1_000)], [told(2), told(3)]);
+    clock.advance(Duration::from_secs(3));
+    assert_eq!(embed(&limits, 1_000), Ok(()));
+
+    // Rejected at its head: a debt of 990, and one token.
+    assert_eq!(embed(&limits, 1_000), told(991));
+    clock.advance(Duration::from_secs(991));
+    assert_eq!(embed(&limits, 1_000), Ok(()));
+    // That held for one request, and all of it is paid off.
+    clock.advance(Duration::from_secs(1_000));
+    assert_eq!(embed(&limits, 1_000), told(10));
+}
+
+#[test]
+fn texts_that_the_model_rejects_are_not_charged() {
+    let limits = limits(10, 100, 1);
+    assert_eq!(embed(&limits, 1), Ok(()));
+    assert_eq!(embed(&limits, 5), Err((Limit::Model, Duration::from_secs(1))));
+    let left = limits.get(Limit::Client).unwrap().check(Demand::first(ClientKey::Key([1; 8]), 1));
+    assert_eq!(left.unwrap().remaining, 8);
+}
+
+#[test]
+fn the_lowest_rate_with_the_largest_burst_and_debt_does_not_overflow() {
+    let quota = quota_of_setting(0.001, Some(number(1_000_000))).unwrap();
+    let limiter = Limiter::with_clock(Limit::Client, quota, 100, FakeRelativeClock::default());
+    assert!(limiter.charge(ClientKey::Address(7), u64::MAX).is_ok());
+    assert!(limiter.charge(ClientKey::Address(7), u64::MAX).is_err());
 }
 
 #[test]
@@ -166,8 +220,8 @@ fn a_name_beyond_those_of_its_address_is_told_what_the_address_has_left() {
     let (limiter, _) = limiter(1, 1, 100_000);
     let name = |name: u32| ClientKey::Name { name: name.into(), address: 7 };
     assert!((0..=NAMES_PER_ADDRESS).all(|number| limiter.charge(name(number), 1).is_ok()));
-    assert_eq!(limiter.promise(Some(name(99)), 1), Duration::from_secs(1));
-    assert_eq!(limiter.promise(Some(ClientKey::Name { name: 99, address: 8 }), 1), Duration::ZERO);
+    assert_eq!(limiter.promise(name(99), 1, false), Duration::from_secs(1));
+    assert_eq!(limiter.promise(ClientKey::Name { name: 99, address: 8 }, 1, false), Duration::ZERO);
 }
 
 #[test]
@@ -177,13 +231,13 @@ fn a_flood_of_new_clients_shares_one_bucket_and_old_ones_keep_theirs() {
     assert!(limiter.charge(old, 1).is_ok());
     let taken = (0..2_000_u128).filter(|i| limiter.charge(ClientKey::Address(i << 8), 1).is_ok()).count();
     assert!(taken <= store::SHARDS + 5, "{taken} of the flood came through");
-    assert!(limiter.store.bucket_count() <= store::SHARDS);
+    assert!(limiter.limiter.len() <= store::SHARDS);
     assert!(limiter.charge(old, 1).is_ok(), "an old client paid for the flood");
     assert!(limiter.charge(ClientKey::Key([2; 8]), 5).is_ok(), "a new API key paid for the flood");
 
     clock.advance(Duration::from_secs(60));
     limiter.forget_idle();
-    assert_eq!(limiter.store.bucket_count(), 0);
+    assert_eq!(limiter.limiter.len(), 0);
 }
 
 /// Limits of `client`, `client-bytes` and `model`, each with a rate and a burst.
