@@ -177,8 +177,7 @@ impl ModelOpener {
             is_on_cpu,
         };
         let (elasticity, finding) = version.elasticity(wide);
-        let chunks = version.chunks(&tasks.info());
-        decision.finding.push_str(&chunks);
+        let (splits_task, chunk_bytes) = (version.splits_task(&tasks.info()), version.chunk_bytes());
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
         let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);
@@ -190,12 +189,13 @@ impl ModelOpener {
         let tried = ValidationResult { memory_bytes, ..tried };
         let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
         let precision = opened.precision.map(|precision| precision.as_str().to_owned()).unwrap_or_default();
-        let info = EngineInfo {
+        let mut info = EngineInfo {
             precision,
             tasks: tasks.info(),
             task_rejection: tasks.rejection().to_owned(),
             ..info
         };
+        lineside_wire::chunks::allow(&mut info, splits_task, chunk_bytes);
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {

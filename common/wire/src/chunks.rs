@@ -1,7 +1,7 @@
 //! What nodes and gateways agree on to run a large request in chunks.
 //!
-//! A node allows chunks by a clause of [`EngineInfo::finding`]. Released members relay and hash that text, whereas they
-//! would drop a new field, and released programs build the struct by literal.
+//! A node allows chunks by keys in the map [`DeclaredInfo::parameters`](crate::DeclaredInfo::parameters). Released
+//! members relay that, whereas they would drop a new field, and released programs build the structs by literal.
 
 use std::time::Duration;
 
@@ -20,28 +20,27 @@ pub const ROWS: &str = "chunk_rows";
 /// Parameter of a response that [`TIME_US`] has cut short: its rows and those of the table, as `1024/50000`.
 pub const PROGRESS: &str = "chunk_progress";
 
-const TASKS: &str = "; many texts or records run in chunks";
-const TENSORS: [&str; 2] = ["; large tensors run in chunks of ", " bytes or more"];
+const TASK: &str = "lineside.chunk_task";
+const TENSOR_BYTES: &str = "lineside.chunk_bytes";
 
-/// Returns what a node appends to its finding, to allow chunks for the model's task and for its raw tensors.
-#[must_use]
-pub fn finding(has_task: bool, tensor_bytes: Option<u64>) -> String {
-    let [before, after] = TENSORS;
-    let tensors = tensor_bytes.map(|bytes| format!("{before}{bytes}{after}")).unwrap_or_default();
-    format!("{}{tensors}", if has_task { TASKS } else { "" })
+/// Sets the answers of [`allows_task`] and [`tensor_bytes`], whatever a model's files have put there.
+pub fn allow(engine: &mut EngineInfo, has_task: bool, tensor_bytes: Option<u64>) {
+    let parameters = &mut engine.declared.parameters;
+    parameters.retain(|key, _| key != TASK && key != TENSOR_BYTES);
+    parameters.extend(has_task.then(|| (TASK.to_owned(), "true".to_owned())));
+    parameters.extend(tensor_bytes.map(|bytes| (TENSOR_BYTES.to_owned(), bytes.to_string())));
 }
 
 /// Whether the texts, documents or records of the model's task may run in chunks.
 #[must_use]
 pub fn allows_task(engine: &EngineInfo) -> bool {
-    engine.finding.contains(TASKS)
+    engine.declared.parameters.get(TASK).is_some_and(|value| value == "true")
 }
 
 /// Returns the input bytes of the smallest useful chunk of raw tensors; `None` if they must not be split.
 #[must_use]
 pub fn tensor_bytes(engine: &EngineInfo) -> Option<u64> {
-    let [before, after] = TENSORS;
-    engine.finding.split_once(before)?.1.split_once(after)?.0.parse().ok()
+    engine.declared.parameters.get(TENSOR_BYTES)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -50,11 +49,11 @@ mod tests {
 
     #[test]
     fn a_gateway_reads_what_a_node_allows_and_a_released_node_allows_nothing() {
-        for (has_task, bytes) in [(false, None), (true, None), (false, Some(4096)), (true, Some(1))] {
-            let finding =
-                format!("batched up to 4 rows{}; a long run uses 2 cores", finding(has_task, bytes));
-            let engine = EngineInfo { finding, ..EngineInfo::default() };
+        let mut engine = EngineInfo::default();
+        for (has_task, bytes) in [(true, Some(1)), (true, None), (false, Some(4096)), (false, None)] {
+            allow(&mut engine, has_task, bytes);
             assert_eq!((allows_task(&engine), tensor_bytes(&engine)), (has_task, bytes));
         }
+        assert_eq!(engine, EngineInfo::default());
     }
 }
