@@ -85,7 +85,7 @@ pub enum CallError {
         reason: String,
     },
     /// The call timed out.
-    #[error("no response within the timeout, after {attempts} attempts")]
+    #[error("{}; it is set by a request's `deadline`, or a generation's `patience`", late(*attempts))]
     Late {
         /// The number of attempts made.
         attempts: u8,
@@ -111,11 +111,16 @@ fn busy_subject(nodes: usize, model: &ModelName) -> String {
     }
 }
 
+fn late(attempts: u8) -> String {
+    format!("no response within the timeout, after {attempts} attempts")
+}
+
 impl CallError {
     /// Converts the error to its wire form, which a gateway returns to its own caller.
     #[must_use]
     pub fn fault(&self) -> Fault {
-        let text = self.to_string();
+        // A gateway's caller sets its timeout by other means.
+        let text = if let Self::Late { attempts, .. } = self { late(*attempts) } else { self.to_string() };
         match self {
             Self::UnknownModel { .. } | Self::UnknownVersion { .. } => {
                 Fault::new(FaultCode::ModelNotFound, text)

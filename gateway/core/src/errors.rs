@@ -44,7 +44,7 @@ const VERSIONS_TOLD_MAX: usize = 16;
 
 /// What changes the timeout of a client's request, for [`name_timeout`].
 pub const REQUEST_TIMEOUT: &str =
-    "the header X-Request-Timeout-Ms (up to gateway.deadline_max), or else gateway.deadline";
+    "the client (X-Request-Timeout-Ms or grpc-timeout, up to gateway.deadline_max), or else gateway.deadline";
 
 /// What decides whether a node takes a call. Nodes do not say which of them it was.
 const NODE_CAPACITY: &str = "; how many requests a node takes is set by node.sessions and node.queue_max, by [queue] \

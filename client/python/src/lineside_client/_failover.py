@@ -179,6 +179,8 @@ class Failover:
             error = LinesideError(f"the response is not a gateway's ({cause!r}): check the URL", "BAD_RESPONSE")
             error.__cause__ = cause
         error.gateway = url
+        if request.runs_model and isinstance(error, DeadlineExceeded):
+            error.message += f"; this client's `timeout` was {request.timeout:g} s: pass a longer one to the call"
         # Without a status the gateway itself has failed, and later requests should not begin with it.
         has_failed = error.status is None and not isinstance(error.__cause__, httpx.PoolTimeout)
         if has_failed or error.code in ("BAD_RESPONSE", "DRAINING"):
