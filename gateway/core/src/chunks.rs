@@ -9,6 +9,7 @@
 //! another chunk of its request, so a small request gets the next session that is free. All that counts requests, such
 //! as rate limits, metrics, records and routes, sees only the whole one.
 
+mod independence;
 mod join;
 mod split;
 #[cfg(test)]
@@ -58,6 +59,8 @@ const TABLE_BYTES_MAX: usize = 32 << 20;
 #[inline]
 pub(crate) fn is_large(call: &InferCall) -> bool {
     call.payload.length() > SMALL_BYTES_MAX
+        // A call of a sequence runs at most once.
+        && call.context.session.is_none()
         && call.params.inputs.first().is_some_and(|input| match call.params.task {
             Some(Task::Predict) => input.name == Task::DOCUMENT,
             Some(Task::Embed) | None => input.shape.first().is_some_and(|rows| *rows > 1),
@@ -145,7 +148,7 @@ impl LargeRequest {
         infer_on_cluster(dispatcher, &whole).await.map_err(|error| self.explained(error))
     }
 
-    /// Runs all chunks, and notes their version. `None` if their replies cannot be joined.
+    /// Runs all chunks, and notes their version. `None` if the request must run whole.
     async fn run(
         &self,
         dispatcher: &Dispatcher,
@@ -174,6 +177,16 @@ impl LargeRequest {
             if version.is_none() {
                 *version = Some(inferred.reply.result.version);
                 splitter.pin(inferred.reply.result.version);
+                if kind == Kind::Tensors {
+                    let Some((mut check, expected)) = independence::check(&chunk, &inferred.reply) else {
+                        return Ok(None);
+                    };
+                    check.call.deadline = self.deadline();
+                    let (_, checked) = Box::pin(self.send(dispatcher, check)).await?;
+                    if !independence::passes(&expected, &checked.reply) {
+                        return Ok(None);
+                    }
+                }
                 let known = dispatcher.cluster.sessions(call.params.model.as_str());
                 // A job leaves a session to live requests.
                 let usable = if self.is_job { known.spare() } else { known.all };
@@ -278,16 +291,25 @@ fn may_serve(model: &ModelInfo, call: &InferCall) -> bool {
         && call.params.version.is_none_or(|version| version == model.version)
 }
 
-/// Whether each node that may get a chunk allows it, and has the same file for its version as the others.
+/// Whether each node that may get a chunk allows it, and has the same file and settings for its version as the
+/// others.
 fn replicas_agree(dispatcher: &Dispatcher, call: &InferCall, kind: Kind, models: &[ModelInfo]) -> bool {
     let rows = dispatcher.cluster.members().members;
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let replicas = present.filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
     replicas.filter(|replica| may_serve(replica, call)).all(|replica| {
-        let hashes = replica.engine.as_deref().zip(engine(models, call, replica.version));
+        let engines = replica.engine.as_deref().zip(engine(models, call, replica.version));
         Kind::of(replica, call.params.task) == Some(kind)
-            && hashes.is_some_and(|(own, listed)| own.sha256 == listed.sha256)
+            && engines.is_some_and(|(own, listed)| is_same_model(own, listed))
     })
+}
+
+fn is_same_model(one: &EngineInfo, other: &EngineInfo) -> bool {
+    // A long list of models leaves out the settings.
+    let is_same = |(a, b): (&TaskInfo, &TaskInfo)| {
+        a.output == b.output && (a.settings == b.settings || a.settings.is_empty() || b.settings.is_empty())
+    };
+    one.sha256 == other.sha256 && one.tasks.iter().zip(&other.tasks).all(is_same)
 }
 
 fn engine<'a>(models: &'a [ModelInfo], call: &InferCall, version: ModelVersion) -> Option<&'a EngineInfo> {

@@ -1,6 +1,7 @@
 //! A request that real nodes run in chunks gives what small requests give.
 
-use lineside_tests::{Http, Plan, TestCluster};
+use lineside_tests::{Http, Outsider, Plan, TestCluster, eventually};
+use lineside_wire::{Role, StatisticsParams, StatisticsResult, method};
 use serde_json::{Value, json};
 
 const WORDS: [&str; 7] = ["bearing", "is", "hot", "scratch", "on", "the", "plate"];
@@ -87,4 +88,38 @@ async fn vectors_labels_and_ranks_of_chunks_are_those_of_small_requests() {
     let body = json!({"model": "embed", "input": texts, "truncate": false}).to_string();
     let response = http.post(embed, &[], body.as_bytes()).await.unwrap();
     assert!(response.status == 400 && response.text().contains("text 100:"), "{}", response.text());
+}
+
+#[tokio::test]
+async fn a_killed_node_costs_only_its_own_chunks() {
+    let mut cluster = TestCluster::empty(&["embed"]).await;
+    let [press, weld] = ["press", "weld"].map(|name| Plan::node(name).set("node.sessions", 1));
+    // So that weld gets a chunk, however slow it is.
+    let gateway = Plan::gateway("gateway").set("gateway.balancing", "round_robin");
+    cluster.start_all([press, weld, gateway.set("gateway.slow_start", "0s")]).await;
+    let (mut http, texts) = (cluster.http("gateway"), texts());
+    let body = json!({"model": "embed", "input": texts});
+
+    // It keeps its chunks until it is killed.
+    cluster.member_mut("weld").pause();
+    let kill = async {
+        cluster.sees("gateway", "weld", "has a chunk", |row| row.in_flight > 0).await;
+        cluster.member_mut("weld").kill();
+    };
+    let (vectors, ()) = tokio::join!(post(&mut http, "/v1/embeddings", &body), kill);
+
+    let (observer, press) = (Outsider::new(cluster.identity(Role::Node)), cluster.member("press").address());
+    eventually("press has run each text once", async || {
+        let counted: StatisticsResult =
+            observer.ask(press, method::MODELS_STATISTICS, &StatisticsParams::default()).await?;
+        let rows: u64 = counted.models.iter().map(|model| model.inference_count).sum();
+        if rows == COUNT as u64 { Ok(()) } else { Err(format!("it has run {rows}")) }
+    })
+    .await;
+    for (first, few) in (0..COUNT).step_by(FEW).zip(texts.chunks(FEW)) {
+        let expected = post(&mut http, "/v1/embeddings", &json!({"model": "embed", "input": few})).await;
+        for at in 0..FEW {
+            assert_close(&vectors["data"][first + at]["embedding"][0], &expected["data"][at]["embedding"][0]);
+        }
+    }
 }

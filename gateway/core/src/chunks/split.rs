@@ -19,7 +19,12 @@ const WHOLE_TEXTS_MAX: usize = 64;
 const WHOLE_BYTES_MAX: usize = 16 << 10;
 
 /// Raw tensors run whole up to this many chunks, since joining their outputs copies them.
-const WHOLE_CHUNKS_MAX: usize = 4;
+const WHOLE_CHUNKS_MAX: usize = 8;
+
+/// The first chunk of raw tensors is as large as this many of the smallest, and has at least [`FIRST_ROWS_MIN`] rows:
+/// its check finds rows that depend on each other only within it.
+const FIRST_CHUNKS: usize = 4;
+const FIRST_ROWS_MIN: usize = 8;
 
 /// A node's limits on a request of texts. One beyond them is sent whole, so that the node rejects it.
 const TEXTS_MAX: usize = 2048;
@@ -75,7 +80,7 @@ pub(super) struct Chunk {
     pub(super) call: InferCall,
     pub(super) rows: Range<usize>,
     /// The input bytes of these rows.
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 /// The most that a chunk holds. Both count: short texts cost by their number, and long ones by their length.
@@ -133,6 +138,8 @@ impl Splitter {
     /// the smallest chunk of raw tensors.
     pub(super) fn new(mut call: InferCall, kind: Kind, tensor_bytes: usize) -> Option<Self> {
         let bytes = call.payload.length();
+        // It would say that all chunks are the same call.
+        call.context.idempotency_key = None;
         let mut ranking = RankingOptions::default();
         let (source, rows) = match kind {
             Kind::Tensors if bytes <= tensor_bytes.saturating_mul(WHOLE_CHUNKS_MAX) => return None,
@@ -146,17 +153,20 @@ impl Splitter {
             Kind::Table => (Source::Table, 1),
         };
         let is_large = match kind {
-            Kind::Tensors => rows > 1,
+            Kind::Tensors => rows >= 2 * FIRST_ROWS_MIN,
             Kind::Table => bytes > WHOLE_BYTES_MAX,
             Kind::Embed | Kind::Classify | Kind::Rerank => {
                 (2..=TEXTS_MAX).contains(&rows) && (rows > WHOLE_TEXTS_MAX || bytes > WHOLE_BYTES_MAX)
             }
         };
-        let size = match kind {
-            Kind::Tensors => Size { rows: rows.saturating_mul(tensor_bytes) / bytes, bytes: tensor_bytes },
-            _ => FIRST_TEXTS,
+        let (size, size_min) = if kind == Kind::Tensors {
+            let rows = rows.saturating_mul(tensor_bytes) / bytes;
+            let first = Size { rows: (FIRST_CHUNKS * rows).max(FIRST_ROWS_MIN), bytes };
+            (first, Size { rows, bytes: tensor_bytes })
+        } else {
+            (FIRST_TEXTS, FIRST_TEXTS)
         };
-        is_large.then_some(Self { kind, ranking, call, source, rest: 0..rows, size, size_min: size })
+        is_large.then_some(Self { kind, ranking, call, source, rest: 0..rows, size, size_min })
     }
 
     /// Sends all further chunks to this version.
@@ -299,7 +309,7 @@ fn number(parameter: &Parameter) -> Option<f32> {
 }
 
 /// Returns the length of the first `rows` rows in `bytes`, the end of a tensor that was checked against `whole`.
-fn row_bytes(whole: &TensorHeader, bytes: &[u8], rows: usize) -> usize {
+pub(super) fn row_bytes(whole: &TensorHeader, bytes: &[u8], rows: usize) -> usize {
     let elements = rows * whole.shape[1..].iter().product::<u64>() as usize;
     let skip_element = |at: usize, _| {
         let length = bytes[at..].first_chunk().map_or(0, |length| u32::from_le_bytes(*length));

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, atomic::AtomicUsize};
 use futures_util::future::BoxFuture;
 use lineside_balancer::{CallError, InferReply};
 use lineside_wire::{
-    CallContext, ClusterStatus, Datatype, InferParams, InferResult, LoadReport, MembersResult, Parameter,
-    Parameters, RolloutInfo, RunReport, TaskOutput, Tensor, bytes_elements, bytes_tensor, chunks,
-    join_tensors, score_report, split_pieces, split_tensors, testing,
+    CallContext, ClusterStatus, Datatype, EffectiveSetting, InferParams, InferResult, LoadReport,
+    MembersResult, Parameter, Parameters, RolloutInfo, RunReport, TaskOutput, Tensor, bytes_elements,
+    bytes_tensor, chunks, join_tensors, score_report, split_pieces, split_tensors, testing,
 };
 use proptest::{prelude::*, test_runner::RngSeed};
 use serde_json::{Value, json};
@@ -42,11 +42,10 @@ impl Nodes {
     fn new(section: &str, row_ms: u64, script: Script) -> Self {
         let verdicts = vec!["IO".to_owned(), "NIO".to_owned()];
         let output = Some(TaskOutput { verdicts, ..TaskOutput::default() });
-        let engine = EngineInfo {
-            finding: chunks::finding(true, Some(1024)),
-            tasks: vec![TaskInfo { section: section.to_owned(), output, ..TaskInfo::default() }],
-            ..EngineInfo::default()
-        };
+        let settings = vec![EffectiveSetting::default()];
+        let task = TaskInfo { section: section.to_owned(), output, settings, ..TaskInfo::default() };
+        let mut engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
+        chunks::allow(&mut engine, true, Some(1024));
         let model = ModelInfo {
             tasks: vec![if section == TaskInfo::EMBED { Task::Embed } else { Task::Predict }],
             engine: Some(Box::new(engine)),
@@ -171,6 +170,12 @@ fn call(task: Option<Task>, inputs: &[Tensor]) -> InferCall {
 fn texts(count: usize) -> InferCall {
     let texts: Vec<_> = (0..count).map(|at| format!("the bearing of press {at:04} runs hot again")).collect();
     call(Some(Task::Embed), &[strings(Task::TEXT, &texts)])
+}
+
+/// 100 rows of 100 bytes, which hold the row's number.
+fn numbers() -> InferCall {
+    let bytes: Vec<u8> = (0..2500_u16).flat_map(|at| f32::from(at / 25).to_le_bytes()).collect();
+    call(None, &[Tensor::new("x", Datatype::Fp32, vec![100, 25], bytes.into()).unwrap()])
 }
 
 fn document(json: &Value) -> InferCall {
@@ -315,14 +320,15 @@ async fn a_request_that_fails_on_a_canary_starts_again_on_the_stable_version() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_small_invalid_or_not_allowed_by_every_node_runs_whole() {
-    let released: fn(&mut EngineInfo) = |engine| engine.finding.clear();
+    let released: fn(&mut EngineInfo) = |engine| engine.declared.parameters.clear();
     let other_file: fn(&mut EngineInfo) = |engine| engine.sha256.push('0');
+    let other_settings: fn(&mut EngineInfo) = |engine| engine.tasks[0].settings[0].value.push('0');
     let same: fn(&mut EngineInfo) = |_| {};
-    let rows = Tensor::new("x", Datatype::Uint8, vec![100, 100], vec![0_u8; 10_000].into()).unwrap();
     for (change, call) in [
         (released, texts(200)),
-        (released, call(None, &[rows])),
+        (released, numbers()),
         (other_file, texts(200)),
+        (other_settings, texts(200)),
         (same, texts(64)),
         (same, texts(2049)),
     ] {
@@ -338,9 +344,64 @@ async fn what_is_small_invalid_or_not_allowed_by_every_node_runs_whole() {
 async fn outputs_without_a_row_for_each_input_come_from_a_whole_run() {
     let nodes =
         Nodes::embedding(0, |_, call, reply| Ok(predicting(reply, &json!(call.params.inputs[0].shape))));
-    let rows = Tensor::new("x", Datatype::Uint8, vec![100, 100], vec![0_u8; 10_000].into()).unwrap();
-    let reply = infer(&nodes, &call(None, &[rows]), LIMIT).await.unwrap();
-    assert_eq!((json_of(&reply), nodes.rows()[0]), (json!([100, 100]), 10));
+    let reply = infer(&nodes, &numbers(), LIMIT).await.unwrap();
+    assert_eq!((json_of(&reply), nodes.rows()), (json!([100, 25]), vec![40, 100]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn raw_tensors_are_split_only_if_their_rows_give_the_same_apart() {
+    let (nodes, call) = (Nodes::embedding(10, |_, _, reply| Ok(reply)), numbers());
+    assert_echoes(&infer(&nodes, &call, LIMIT).await.unwrap(), &call);
+    assert_eq!(nodes.rows(), [40, 2, 10, 10, 10, 10, 10, 10]);
+
+    // Each takes its values from 30 rows away, which a node's check at load does not see.
+    let looks_back: Script = |_, _, mut reply| {
+        let mut bytes = reply.payload.to_vec();
+        if let Some(rest) = bytes.len().checked_sub(3000) {
+            bytes.copy_within(..rest, 3000);
+        }
+        reply.payload = bytes.into();
+        Ok(reply)
+    };
+    let looks_ahead: Script = |_, _, mut reply| {
+        let mut bytes = reply.payload.to_vec();
+        if bytes.len() > 3000 {
+            bytes.copy_within(3000.., 0);
+        }
+        reply.payload = bytes.into();
+        Ok(reply)
+    };
+    for script in [looks_back, looks_ahead] {
+        let nodes = Nodes::embedding(10, script);
+        let reply = infer(&nodes, &call, LIMIT).await.unwrap();
+        assert_eq!(reply.payload, script(0, &call, echo(&call)).unwrap().payload);
+        assert_eq!(nodes.rows(), [40, 2, 100]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn labels_alone_and_sequences_are_not_split() {
+    let nodes = Nodes::embedding(10, |_, _, reply| Ok(reply));
+    let labels = Tensor::new("x", Datatype::Uint8, vec![100, 100], vec![0_u8; 10_000].into()).unwrap();
+    infer(&nodes, &call(None, &[labels]), LIMIT).await.unwrap();
+    assert_eq!(nodes.rows(), [40, 100]);
+
+    let mut call = numbers();
+    assert!(is_large(&call));
+    call.context.session = Some("7".to_owned());
+    assert!(!is_large(&call));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_request_sends_no_more_chunks_and_frees_its_memory() {
+    let (nodes, call) = (Nodes::embedding(25, |_, _, reply| Ok(reply)), texts(1000));
+    let (gateway, now) = (gateway(&nodes), Instant::now());
+    let large = LargeRequest::new(call.deadline, TIMEOUT, now + LIMIT, false);
+    let running = large.infer(&gateway.dispatcher, &call, None);
+    assert!(timeout_at(now + Duration::from_millis(250), running).await.is_err());
+    sleep(LIMIT).await;
+    assert_eq!(nodes.rows(), [4; 5]);
+    assert!(gateway.dispatcher.bodies.reserve(GatewayConfig::default().bodies_bytes_max).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -421,7 +482,7 @@ proptest! {
 
     #[test]
     fn tensors_that_are_split_and_joined_are_the_same(
-        words in prop::collection::vec("[a-z]{0,40}", 2..80),
+        words in prop::collection::vec("[a-z]{0,40}", 16..80),
         width in 3_usize..9,
         sessions in 1_usize..5,
         run_us in prop::collection::vec(0_u64..300_000, 80),
