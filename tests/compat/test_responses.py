@@ -8,6 +8,7 @@ from pathlib import Path
 import openai
 import pydantic
 import pytest
+from harness.plant import IS_PLANT, client_key
 from langchain_openai import ChatOpenAI
 from openai.types.responses import Response, ResponseStreamEvent
 from pydantic_ai import Agent, NativeOutput
@@ -176,9 +177,10 @@ def test_a_stored_turn_is_the_same_prompt_as_one_that_is_sent_back(client, model
     assert len({third.usage.input_tokens for third in thirds}) == 1 and thirds[0].usage.input_tokens > whole.usage.input_tokens
 
 
-def test_a_turn_that_is_not_stored_for_this_caller_is_an_error(client):
+def test_a_turn_that_is_not_stored_for_this_caller_is_an_error(scripted, client):
     unstored = client.responses.create(model="talk", input="Why?", store=False)
-    foreign = client.with_options(api_key="another").responses.create(model="talk", input="Why?")
+    other_key = client_key(scripted) if IS_PLANT else "another"
+    foreign = client.with_options(api_key=other_key).responses.create(model="talk", input="Why?")
     for first in (unstored, foreign):
         with pytest.raises(openai.BadRequestError, match=f"previous_response_id.*{first.id}.*not found at this gateway"):
             client.responses.create(model="talk", input="Why?", previous_response_id=first.id)
@@ -186,13 +188,13 @@ def test_a_turn_that_is_not_stored_for_this_caller_is_an_error(client):
             client.responses.create(model="talk", input=[{"type": "item_reference", "id": first.output[0].id}])
 
 
-def test_frameworks_continue_by_the_previous_response(url):
+def test_frameworks_continue_by_the_previous_response(server):
     question = "Why? " * 20
-    chat = ChatOpenAI(model="talk", base_url=url, api_key="unused", use_previous_response_id=True, use_responses_api=True)
+    chat = ChatOpenAI(model="talk", **server, use_previous_response_id=True, use_responses_api=True)
     first = chat.invoke(question)
     assert chat.invoke([question, first, "And?"]).usage_metadata["input_tokens"] > first.usage_metadata["input_tokens"]
 
-    model = OpenAIResponsesModel("talk", provider=OpenAIProvider(base_url=url, api_key="unused"))
+    model = OpenAIResponsesModel("talk", provider=OpenAIProvider(**server))
     agent = Agent(model, model_settings={"openai_previous_response_id": "auto"})
     run = agent.run_sync(question)
     second = agent.run_sync("And?", message_history=run.all_messages())
