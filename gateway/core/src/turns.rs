@@ -1,7 +1,7 @@
 //! Earlier turns of conversations, which a later request of the same caller can name by id. In memory only.
 //!
 //! When the store is full, the client that holds the most loses what it has not used for the longest time, so no client
-//! can displace the conversations of one that holds less.
+//! can displace the conversations of one that holds less. A client's single items count apart from its conversations.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -16,7 +16,10 @@ use lineside_jobs::Owner;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use crate::admission::auth::{Caller, Who};
+use crate::admission::{
+    auth::{Caller, Who},
+    limit::address_key,
+};
 
 /// Most bytes of all turns. Clients store by default, so a small board must be able to spare them.
 const BYTES_MAX: usize = 64 << 20;
@@ -45,31 +48,40 @@ impl Turn {
 }
 
 /// The caller of a turn.
-#[derive(Clone, Copy, Debug)]
-pub struct TurnOwner {
-    reader: Identity,
-    /// Whose share of the store it counts towards. Never an unverified name, of which a client can invent any number.
-    share: Identity,
-}
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TurnOwner(Identity);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     Verified(Owner),
-    /// The hash of an API key that the cluster did not issue. An application's replicas have it in common.
-    Name(u64),
-    Address(IpAddr),
+    /// `name` is the hash of an API key that the cluster did not issue. It only tells the programs at one address apart:
+    /// unrelated machines send the same placeholder.
+    Anonymous {
+        address: IpAddr,
+        name: Option<u64>,
+    },
+}
+
+/// A part of the store that is compared with the others when one must shrink.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct ShareKey {
+    owner: Owner,
+    /// The [`address_key`] of an anonymous caller, which can invent any number of names and of IPv6 addresses.
+    network: Option<u128>,
+    /// Each response copies its conversation. Those copies must not displace the small items of an application's other users.
+    is_item: bool,
 }
 
 impl TurnOwner {
     pub fn of(caller: &Caller, headers: &HeaderMap) -> Self {
-        let share = match caller.who {
-            Who::Anonymous => Identity::Address(caller.address.to_canonical()),
-            Who::Key(_) | Who::Certificate(_) | Who::Internal { .. } => Identity::Verified(caller.owner()),
-        };
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let reader =
-            caller.unverified_name(headers).map_or(share, |name| Identity::Name(hasher.hash_one(name)));
-        Self { reader, share }
+        Self(match caller.who {
+            Who::Anonymous => Identity::Anonymous {
+                address: caller.address.to_canonical(),
+                name: caller.unverified_name(headers).map(|name| hasher.hash_one(name)),
+            },
+            Who::Key(_) | Who::Certificate(_) | Who::Internal { .. } => Identity::Verified(caller.owner()),
+        })
     }
 }
 
@@ -80,7 +92,7 @@ pub struct Turns(Mutex<Store>);
 #[derive(Default)]
 struct Store {
     entries: HashMap<String, Entry>,
-    shares: HashMap<Identity, Share>,
+    shares: HashMap<ShareKey, Share>,
     bytes: usize,
 }
 
@@ -114,7 +126,7 @@ impl Turns {
     /// Returns a turn of this caller, which counts as a use. Another caller's turn is as unknown as none.
     pub fn get(&self, owner: TurnOwner, id: &str, now: Instant) -> Option<Arc<Turn>> {
         let mut store = self.lock();
-        store.entries.get(id).filter(|entry| entry.owner.reader == owner.reader && entry.is_fresh(now))?;
+        store.entries.get(id).filter(|entry| entry.owner == owner && entry.is_fresh(now))?;
         let entry = store.remove(id)?;
         let turn = Arc::clone(&entry.turn);
         store.add(id.to_owned(), Entry { used: now, ..entry });
@@ -140,12 +152,20 @@ impl Entry {
     fn is_fresh(&self, now: Instant) -> bool {
         now < self.used + IDLE_MAX
     }
+
+    fn share(&self) -> ShareKey {
+        let (owner, network) = match self.owner.0 {
+            Identity::Verified(owner) => (owner, None),
+            Identity::Anonymous { address, .. } => (Owner::Anybody, Some(address_key(address))),
+        };
+        ShareKey { owner, network, is_item: self.turn.items.len() == 1 }
+    }
 }
 
 impl Store {
     fn add(&mut self, id: String, entry: Entry) {
         self.remove(&id);
-        let share = self.shares.entry(entry.owner.share).or_default();
+        let share = self.shares.entry(entry.share()).or_default();
         share.by_use.insert((entry.used, id.clone()));
         share.bytes += entry.bytes;
         self.bytes += entry.bytes;
@@ -155,11 +175,11 @@ impl Store {
     fn remove(&mut self, id: &str) -> Option<Entry> {
         let (id, entry) = self.entries.remove_entry(id)?;
         self.bytes -= entry.bytes;
-        let share = self.shares.get_mut(&entry.owner.share).expect("every entry is in its share");
+        let share = self.shares.get_mut(&entry.share()).expect("every entry is in its share");
         share.by_use.remove(&(entry.used, id));
         share.bytes -= entry.bytes;
         if share.by_use.is_empty() {
-            self.shares.remove(&entry.owner.share);
+            self.shares.remove(&entry.share());
         }
         Some(entry)
     }
@@ -189,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_valid_key_a_caller_is_its_name_or_else_its_address() {
+    fn without_a_valid_key_a_caller_is_its_address_and_its_name() {
         let (turns, now) = (Turns::default(), Instant::now());
         turns.insert(anonymous(1, None), "plain".to_owned(), turn(1), now);
         turns.insert(anonymous(1, Some(7)), "named".to_owned(), turn(1), now);
@@ -197,7 +217,8 @@ mod tests {
         for (reader, expected) in [
             (anonymous(1, None), [true, false]),
             (anonymous(2, None), [false, false]),
-            (anonymous(2, Some(7)), [false, true]),
+            (anonymous(1, Some(7)), [false, true]),
+            (anonymous(2, Some(7)), [false, false]),
             (anonymous(1, Some(8)), [false, false]),
             (TurnOwner::of(&job, &HeaderMap::new()), [false, false]),
         ] {
@@ -243,5 +264,28 @@ mod tests {
             turns.get(busy, "0", now).is_none() && turns.get(anonymous(2, Some(19)), "19", now).is_some()
         );
         assert!(["quiet", "quiet too"].iter().all(|id| turns.get(quiet, id, now).is_some()));
+    }
+
+    #[test]
+    fn copies_of_a_long_conversation_do_not_evict_the_same_clients_items() {
+        let (turns, owner, mut now) = (Turns::default(), anonymous(1, None), Instant::now());
+        turns.insert(owner, "item".to_owned(), turn(1), now);
+        let items = [turn(BYTES_MAX / 16).items, turn(1).items].concat();
+        for id in 0..20 {
+            now += SECOND;
+            turns.insert(owner, id.to_string(), Turn { items: items.clone(), is_local_only: false }, now);
+        }
+        assert_eq!(["item", "0", "19"].map(|id| turns.get(owner, id, now).is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn the_ipv6_addresses_of_one_network_have_one_share_and_do_not_read_each_others_turns() {
+        let (turns, now) = (Turns::default(), Instant::now());
+        let [first, second] = ["fd00::1", "fd00::2"]
+            .map(|address| TurnOwner(Identity::Anonymous { address: address.parse().unwrap(), name: None }));
+        turns.insert(first, "first".to_owned(), turn(1), now);
+        turns.insert(second, "second".to_owned(), turn(1), now);
+        assert!(turns.get(second, "first", now).is_none());
+        assert_eq!(turns.lock().shares.len(), 1);
     }
 }
