@@ -8,8 +8,9 @@ use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
-/// Most numbers of a context: 3 MiB of text, which leaves room for the next turn in a node's prompt of 4 MiB.
-const NUMBERS_MAX: usize = 1 << 20;
+/// Most numbers of a context: 150 kB of text. Each takes up to nine bytes of a line, and many releases of Ollama's command
+/// and Go library read no line over 512 kB, whether they need the context or not.
+const NUMBERS_MAX: usize = 50_000;
 
 /// Most turns: as many messages as `/api/chat` takes.
 const TURNS_MAX: usize = 5_000;
@@ -51,7 +52,7 @@ impl Context {
         let context: Self = serde_json::from_slice(&bytes).map_err(|_| foreign())?;
         if context.is_partial {
             return Err(invalid(format!(
-                "context cannot continue a conversation with images, {TURNS_MAX} turns or 3 MiB of text: send it as \
+                "context cannot continue a conversation with images, {TURNS_MAX} turns or 150 kB of text: send it as \
                  messages to /api/chat"
             )));
         }
@@ -126,6 +127,13 @@ mod tests {
         ] {
             assert!(decode(&context.encode()).unwrap_err().message.contains("/api/chat"));
         }
+    }
+
+    #[test]
+    fn the_longest_context_fits_a_line_of_ollamas_command() {
+        let numbers = with_turns(vec![("界".repeat(NUMBERS_MAX - 10), String::new())]).encode();
+        assert!(decode(&numbers).is_ok());
+        assert!(serde_json::to_vec(&numbers).unwrap().len() < 500_000);
     }
 
     #[test]
