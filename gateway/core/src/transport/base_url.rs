@@ -39,22 +39,29 @@ impl BaseUrl {
     /// The prefix is not a path.
     pub fn of(headers: &HeaderMap) -> Result<Self, Fault> {
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let prefix = text(PREFIX).unwrap_or_default();
-        let prefix = prefix.trim_end_matches('/');
+        let mut prefix = String::new();
+        // Each proxy of a chain adds the part that it has removed.
+        for line in headers.get_all(PREFIX) {
+            for part in String::from_utf8_lossy(line.as_bytes()).split(',') {
+                let part = part.trim().trim_end_matches('/');
+                prefix.push_str(part);
+                // Two slashes would begin the name of another host.
+                let is_path = part.starts_with('/') && !part.contains("//");
+                if !(part.is_empty() || is_path && consists_of(&prefix, "/-._~%@:+")) {
+                    return Err(invalid(format!(
+                        "X-Forwarded-Prefix must be a path of at most {PART_BYTES_MAX} bytes, such as /lineside"
+                    )));
+                }
+            }
+        }
         if prefix.is_empty() {
             return Ok(Self::default());
-        }
-        // Two slashes would begin the name of another host.
-        if !prefix.starts_with('/') || prefix.contains("//") || !consists_of(prefix, "/-._~%@:+") {
-            return Err(invalid(format!(
-                "X-Forwarded-Prefix must be one path of at most {PART_BYTES_MAX} bytes, such as /lineside"
-            )));
         }
         let scheme = text(PROTO).filter(|scheme| *scheme == "http" || *scheme == "https");
         let host = text(HOST).filter(|host| consists_of(host, "-._:[]"));
         // Replicate's client appends a path to its own base URL, and would send the prefix twice.
         let origin = scheme.zip(host).map(|(scheme, host)| format!("{scheme}://{host}"));
-        Ok(Self(origin.unwrap_or_default() + prefix))
+        Ok(Self(origin.unwrap_or_default() + &prefix))
     }
 
     /// Returns the gateway's own path for a URL from one of its responses.
@@ -167,6 +174,7 @@ mod tests {
             (&[], ""),
             (&["/", "https", "vision.example.com"], ""),
             (&["/a/b/"], "/a/b"),
+            (&["/a/, /, /b"], "/a/b"),
             (&["/a", "https"], "/a"),
             (&["/a", "javascript", "vision.example.com"], "/a"),
             (&["/a", "https", "user@vision.example.com"], "/a"),
@@ -180,7 +188,7 @@ mod tests {
     #[test]
     fn a_prefix_that_is_no_path_is_rejected() {
         for prefix in
-            ["a", "//other.example", "/\\other.example", "/a\"", "/a?b", "/a, /b", &"/a".repeat(200)]
+            ["a", "//other.example", "/\\other.example", "/a\"", "/a?b", "/a, b", "/,//b", &"/a".repeat(200)]
         {
             assert!(base(&[prefix]).unwrap_err().message.contains("X-Forwarded-Prefix"), "{prefix}");
         }
@@ -201,7 +209,7 @@ mod tests {
 
     #[test]
     fn no_accepted_headers_break_a_document() {
-        let pieces = ["/", "/", "a", "https", "\"", "\\", ":", "%", " ", "é"];
+        let pieces = ["/", "/", "a", "https", "\"", "\\", ":", "%", " ", ",", "é"];
         let mut random = StdRng::seed_from_u64(1);
         let mut text = || -> String {
             (0..random.random_range(0..5)).map(|_| pieces[random.random_range(0..pieces.len())]).collect()
