@@ -188,7 +188,8 @@ async function again() {
     const text = await answer.text();
     // Somebody has logged in meanwhile.
     if (socket) return;
-    if (isPost) diagnose(answer.status, text);
+    // A request that took the last of its quota leaves none for the WebSocket, which is no proxy's fault.
+    if (isPost) diagnose(answer.ok && /;r=0;/.test(answer.headers.get("ratelimit") ?? "") ? 429 : answer.status, text);
     if (answer.status === 401) {
       // The key is over, and the gateway may need none.
       if (key() && (await fetch(`${ROOT}/v2`, { cache: "no-store" })).ok) {
