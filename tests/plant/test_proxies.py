@@ -1,5 +1,6 @@
 """What deploy/config/nginx.conf and haproxy.cfg must pass, and the URLs under their path prefix."""
 
+import contextlib
 import http.server
 import json
 import queue
@@ -30,6 +31,31 @@ def client_of(gateway, **options):
 def client(gateway):
     with client_of(gateway) as client:
         yield client
+
+
+@contextlib.contextmanager
+def mock_gateway(is_ready):
+    """Yields the HOST:PORT of a server that responds with each request's headers."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(503 if self.path == "/readyz" and not is_ready else 200)
+            body = json.dumps({name.lower(): ",".join(self.headers.get_all(name, [])) for name in self.headers}).encode()
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            # A health check leaves after the status.
+            with contextlib.suppress(ConnectionError):
+                self.wfile.write(body)
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
 
 
 def addends(size=1):
@@ -115,19 +141,35 @@ def test_the_standby_serves_while_the_first_gateway_is_down(cluster, proxy):
 
 
 def test_haproxy_leaves_a_gateway_that_is_not_ready(cluster):
-    class NotReady(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            self.send_error(503 if self.path == "/readyz" else 200)
+    with mock_gateway(is_ready=False) as first, Proxy(cluster.home, "haproxy", first, cluster["weld"].http) as proxy:
+        gateway = proxy.endpoint(cluster.founder.key)
+        proxy.wait_until(lambda: all(f"lineside-{kind}/first is DOWN" in proxy.logs() for kind in ("http", "grpc")))
+        with client_of(gateway) as client:
+            assert client.get("/v2").json()["name"] == "lineside"
+        assert grpc_sum(gateway) == 3
 
-        def log_message(self, *_):
-            pass
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), NotReady) as first:
-        threading.Thread(target=first.serve_forever, daemon=True).start()
-        with Proxy(cluster.home, "haproxy", f"127.0.0.1:{first.server_port}", cluster["weld"].http) as proxy:
-            gateway = proxy.endpoint(cluster.founder.key)
-            proxy.wait_until(lambda: all(f"lineside-{kind}/first is DOWN" in proxy.logs() for kind in ("http", "grpc")))
+def test_haproxy_serves_the_web_ui_while_no_gateway_is_ready(tmp_path):
+    with mock_gateway(is_ready=False) as only, Proxy(tmp_path, "haproxy", only) as proxy:
+        proxy.wait_until(lambda: "lineside-http/first is DOWN" in proxy.logs())
+        with client_of(proxy.endpoint("any")) as client:
+            assert client.get("/").status_code == 200
+
+
+@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
+def test_the_local_only_mark_passes_and_forged_headers_of_a_proxy_do_not(tmp_path, kind):
+    sent = {"local_only": "1", "x-forwarded-prefix": "/other", "x-forwarded-host": "other.example", "x-forwarded-proto": "http"}
+    with mock_gateway(is_ready=True) as only, Proxy(tmp_path, kind, only) as proxy:
+        for prefix in ("", "/lineside"):
+            gateway = proxy.endpoint("any", prefix)
             with client_of(gateway) as client:
-                assert client.get("/v2").json()["name"] == "lineside"
-            assert grpc_sum(gateway) == 3
-        first.shutdown()
+                seen = client.get("/v2", headers=sent).json()
+            assert [seen.get(name, "") for name in sent] == ["1", prefix, gateway.address, "https"]
+
+
+@pytest.mark.parametrize(("file", "name"), [("nginx.conf", r"\w+_read_timeout"), ("haproxy.cfg", "timeout (?:client|server)")])
+def test_a_proxy_waits_longer_than_the_gateway_can(file, name):
+    settings = (ROOT / "docs/reference/settings.md").read_text()
+    [hours] = re.findall(r"^- `gateway\.deadline_max` = .*(?:\n .*)*?\s(\d+)h,", settings, re.MULTILINE)
+    minutes = re.findall(rf"^ *{name} (\d+)m", (ROOT / "deploy/config" / file).read_text(), re.MULTILINE)
+    assert len(minutes) == 2 and min(map(int, minutes)) > 60 * int(hours)
