@@ -121,14 +121,27 @@ pub(crate) fn station_words(signals: &StationSignals) -> StationWords {
     std::array::from_fn(|at| values[at])
 }
 
-/// Whether a station of any release can have left these words, also between two requests of a write.
+/// Whether a station of any release can have left these words, also if a write was torn or the PLC has changed a part.
+///
+/// Zeros fit every word, so each word that is not 0 needs others that explain it.
 pub(crate) fn is_plausible(words: &StationWords) -> bool {
-    let [ready, busy, result, _, error, score, _, triggers, ok, nok, errors, _] = *words;
-    let unfinished = triggers.wrapping_sub(ok).wrapping_sub(nok).wrapping_sub(errors);
-    matches!((ready, busy), (0, 0 | 1) | (1, 0))
-        && matches!((result, error), (1 | 2, 0) | (0 | 3, 0..=255))
-        && score <= i16::MAX as u16
-        && unfinished <= 1
+    let [ready, busy, result, part, error, score, heartbeat, triggers, ok, nok, errors, missed] = *words;
+    // A program that has lost the heartbeat may set an error of its own.
+    let is_in_range =
+        ready <= 1 && busy <= 1 && result <= 3 && (error <= 255 || result == 3) && score <= i16::MAX as u16;
+    let is_explained = if [triggers, ok, nok, errors] != [0; 4] {
+        let unfinished = triggers.wrapping_sub(ok).wrapping_sub(nok).wrapping_sub(errors);
+        // A power cut may have torn a write, between the counts of two parts.
+        unfinished == busy || heartbeat != 0 && matches!(unfinished, 0..=2 | u16::MAX)
+    } else if heartbeat == 0 {
+        // A station's first write.
+        words[1..] == [0; 11]
+    } else {
+        // It has had no part, or the counters have wrapped or were cleared.
+        missed == 0
+            && matches!((result, part, error, score), (0, 0, 0, 0) | (1 | 2, _, 0, _) | (3, _, 1.., 0))
+    };
+    is_in_range && is_explained
 }
 
 fn result(signals: &StationSignals) -> u16 {
@@ -181,6 +194,50 @@ mod tests {
     }
 
     #[test]
+    fn what_a_station_leaves_is_plausible() {
+        for (cause, words) in [
+            ("killed in its first beat", [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
+            ("stopped without a part", [0, 0, 0, 0, 0, 0, 900, 0, 0, 0, 0, 0]),
+            ("killed in its first inspection", [0, 1, 0, 0, 0, 0, 900, 1, 0, 0, 0, 0]),
+            ("stopped in an inspection", [0, 0, 3, 77, 14, 0, 900, 500, 490, 9, 1, 3]),
+            ("killed before the result's request", [0, 0, 0, 77, 8, 0, 900, 500, 490, 9, 1, 0]),
+            ("triggered by its camera", [1, 0, 1, 77, 0, 998, 900, 500, 490, 9, 1, 0]),
+            ("heartbeat wrapped or cleared", [0, 0, 2, 77, 0, 998, 0, 500, 490, 9, 1, 0]),
+            ("triggers wrapped", [1, 0, 0, 0, 0, 0, 900, 4, 65_000, 539, 1, 0]),
+            ("triggers wrapped in an inspection", [0, 1, 0, 0, 0, 0, 900, 0, 65_535, 0, 0, 0]),
+            ("counters wrapped or cleared", [0, 0, 1, 77, 0, 998, 900, 0, 0, 0, 0, 0]),
+            ("torn in the flags", [1, 1, 0, 0, 0, 0, 900, 500, 490, 9, 1, 0]),
+            ("torn in the counters", [0, 0, 1, 77, 0, 998, 900, 500, 491, 9, 1, 0]),
+            ("result cleared by the PLC", [0, 0, 0, 77, 0, 998, 900, 500, 490, 9, 1, 0]),
+            ("NOK set by the PLC", [0, 0, 2, 77, 14, 0, 900, 500, 490, 9, 1, 0]),
+            ("error set by the PLC", [0, 0, 3, 0, 9999, 0, 900, 500, 490, 9, 1, 0]),
+        ] {
+            assert!(is_plausible(&words), "{cause}");
+        }
+    }
+
+    #[test]
+    fn set_points_are_not_plausible() {
+        for words in
+            [[1; 12], [2; 12], [1, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1], [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]]
+        {
+            assert!(!is_plausible(&words), "{words:?}");
+        }
+        // One INT, or a REAL in either order of its words: 100.0 and 12.3.
+        let values: [&[u16]; 7] =
+            [&[1], &[3], &[80], &[1500], &[0x42c8, 0], &[0x4144, 0xcccd], &[0xcccd, 0x4144]];
+        for value in values {
+            for at in (0..12).step_by(value.len()) {
+                let mut words = StationWords::default();
+                words[at..at + value.len()].copy_from_slice(value);
+                // These two are also what a station without a part leaves.
+                let is_ambiguous = at == 0 && value == [1] || at == HEARTBEAT_WORD && words[at + 1] == 0;
+                assert_eq!(is_plausible(&words), is_ambiguous, "{words:?}");
+            }
+        }
+    }
+
+    #[test]
     fn recipe_and_identifier_are_read_only_where_they_are_set() {
         let mut registers = [0x4142; REGISTERS_MAX];
         registers[..4].copy_from_slice(&[1, 0, 7, 2]);
@@ -213,8 +270,9 @@ mod tests {
                 part += u16::from(is_next_part);
                 let result = [None, Some(Outcome::Ok), Some(Outcome::Nok), Some(Outcome::Error(ErrorCode::Deadline))][kind];
                 let (deadline, score) = (start + Duration::from_secs(part.into()), Some(f64::from(part) / 1000.0));
-                let after = result.map_or_else(StationSignals::default, |_| {
-                    StationSignals { result, part, recipe: part, score, deadline: Some(deadline), ..Default::default() }
+                let idle = StationSignals { counts: Counts { triggers: 1, ok: 1, ..Counts::default() }, ..Default::default() };
+                let after = result.map_or(idle, |_| {
+                    StationSignals { result, part, recipe: part, score, deadline: Some(deadline), ..idle }
                 });
                 let expected = RECIPES.encode(&after).values;
                 whole.push([0, 3, 4, 5, 6].map(|at| expected[at]));

@@ -28,6 +28,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Connections in a row that end at the first read-back, after which the station does without it.
 const READ_BACK_FAILURES_MAX: u8 = 3;
 
+/// How often a station asks whether other data is other memory. A PLC may reject that by closing the connection.
+const PROBES_MAX: u8 = 3;
+
 const MODBUS_HINT: &str = ". Check `trigger.unit` too. If another station or client is connected to it: a Siemens \
                            MB_SERVER takes one connection, so give each its own instance and port";
 
@@ -36,6 +39,7 @@ const MODBUS_HINT: &str = ". Check `trigger.unit` too. If another station or cli
 struct History {
     guard: Guard,
     read_back_failures: u8,
+    probes: u8,
 }
 
 /// How the station reads its own words.
@@ -111,7 +115,7 @@ async fn exchange<W: Words>(
     words: W,
     config: &PlcClientConfig,
     link: &mut Link,
-    History { guard, read_back_failures }: &mut History,
+    History { guard, read_back_failures, probes }: &mut History,
 ) -> Result<(), PlcError> {
     let mut plc = Plc { words, config, map: link.map, read_back: ReadBack::Never };
     plc.read_back = plc.choose_read_back(read_back_failures).await?;
@@ -145,7 +149,13 @@ async fn exchange<W: Words>(
         }
         let (before, mut is_overwritten) = (finding, false);
         if let Some(own) = own {
-            is_overwritten = plc.check(guard, &own, trigger).await?;
+            is_overwritten = guard.read(&own, Instant::now().into_std());
+            if matches!(guard.finding(), Finding::ForeignData(_)) && *probes < PROBES_MAX {
+                *probes += 1;
+                if within(config.timeout, plc.words.reads_other_memory(config.base + READY)).await? {
+                    guard.assume_other_memory();
+                }
+            }
             finding = guard.finding();
         }
         if before.may_write() && !finding.may_write() {
@@ -270,25 +280,6 @@ impl<W: Words> Plc<'_, W> {
         let words =
             within(self.config.timeout, self.words.read_back(self.config.base + READY, count)).await?;
         Ok(words.first_chunk().copied())
-    }
-
-    /// Shows the guard the station's words, and returns whether they were overwritten.
-    async fn check(
-        &mut self,
-        guard: &mut Guard,
-        own: &StationWords,
-        trigger: Option<bool>,
-    ) -> Result<bool, PlcError> {
-        let is_overwritten = guard.read(own, Instant::now().into_std());
-        // Every program that waits for a station clears the trigger, and most other data is not 0 there.
-        if matches!(guard.finding(), Finding::ForeignData(_))
-            && trigger == Some(false)
-            && within(self.config.timeout, self.words.may_be_other_memory(self.config.base + READY, own))
-                .await?
-        {
-            guard.assume_other_memory();
-        }
-        Ok(is_overwritten)
     }
 
     /// Brings the PLC's words from `written` to the station's signals, and returns those.

@@ -38,7 +38,7 @@ const ECHO_WITHIN: Duration = Duration::from_secs(2);
 /// Changes of a foreign heartbeat that make it a running one. A PLC's restart may clear it and restore it once.
 const CHANGES_MIN: u32 = 2;
 
-/// Writes that are remembered, for a PLC that shows them only after a scan.
+/// Writes that are remembered, for a PLC that shows them late, or copies the block back at the end of its scan.
 const WRITES_MAX: u16 = 16;
 
 /// What the guard has found.
@@ -65,7 +65,7 @@ pub(super) enum Finding {
 pub(super) struct Guard {
     is_writing: bool,
     last_read: Option<Instant>,
-    /// Oldest first, from the one that was last read back.
+    /// Oldest first.
     written: VecDeque<StationWords>,
     /// Whether a read has ever shown what was written.
     has_echo: bool,
@@ -118,11 +118,12 @@ impl Finding {
             Self::Watching | Self::Sole | Self::Suspect | Self::Unchecked => return None,
             Self::Taken => format!(
                 "has another station's heartbeat in this station's registers, so nothing is written: stop that \
-                 station, or correct {settings}"
+                 station, or correct {settings}. This one starts within a minute after that one has ended"
             ),
             Self::ForeignData(words) => format!(
                 "holds other data in this station's registers, so nothing is written: offsets 10 to 21 are {words:?}. \
-                 Correct {settings}, or set them to 0 if they are the station's"
+                 Correct {settings}, or set them to 0 if they are the station's. If the PLC returns other memory, set \
+                 `trigger.read_back = false`"
             ),
             Self::SecondWriter => format!(
                 "has a second writer in this station's registers, so no part is OK: stop the other station, or \
@@ -151,11 +152,12 @@ impl Guard {
         self.is_writing &= gap < QUIET;
         let (heartbeat, is_plausible) = (words[HEARTBEAT_WORD], registers::is_plausible(words));
         self.has_echo |= heartbeat != 0 && self.written.contains(words);
-        let own = self.written.iter().position(|own| own[HEARTBEAT_WORD] == heartbeat);
-        self.written.drain(..own.unwrap_or(0));
+        // The PLC may have changed other words. The counters tell an earlier write from a station that is just behind.
+        let is_own = self.written.back().is_some_and(|last| last[HEARTBEAT_WORD] == heartbeat)
+            || self.written.iter().any(|own| own[HEARTBEAT_WORD..] == words[HEARTBEAT_WORD..]);
         // Before the first write, 0 beside other words is the heartbeat of a station that has just started.
         let is_cleared = heartbeat == 0 && (self.is_writing || *words == StationWords::default());
-        let is_foreign = own.is_none()
+        let is_foreign = !is_own
             && !is_cleared
             && (is_plausible || self.has_echo)
             && self.foreign.is_none_or(|foreign| foreign.value != heartbeat);
@@ -166,9 +168,14 @@ impl Guard {
         if self.is_writing {
             self.reads_elsewhere |= is_erratic;
         } else {
-            let is_data = (!is_plausible || is_erratic) && !self.lacks_echo();
+            let is_stations = is_plausible || is_own && heartbeat != 0;
+            let is_data = (!is_stations || is_erratic) && !self.lacks_echo();
             self.data = is_data.then(|| self.data.unwrap_or(*words));
             self.is_writing = !is_data && self.rival().is_none();
+        }
+        if !self.is_writing {
+            // The other station's heartbeat may pass through the earlier ones.
+            self.written.drain(..self.written.len().saturating_sub(1));
         }
         is_foreign && self.rival().is_some()
     }

@@ -16,6 +16,10 @@ pub(crate) use self::server::serve_plc;
 use super::protocol::{PlcError, Words};
 use crate::config::RegisterTable;
 
+/// The registers by which a WAGO controller lets a client test its byte order.
+const WAGO_CONSTANTS_ADDRESS: u16 = 0x2002;
+const WAGO_CONSTANTS: [u16; 3] = [0x1234, 0xaaaa, 0x5555];
+
 pub(super) struct Connection {
     context: Context,
     read_from: RegisterTable,
@@ -71,11 +75,14 @@ impl Words for Connection {
         self.read_table(RegisterTable::Holding, address, count).await
     }
 
-    /// A WAGO controller responds to both functions from its program's outputs, and writes into its inputs.
-    async fn may_be_other_memory(&mut self, address: u16, words: &[u16]) -> Result<bool, PlcError> {
-        match self.read_table(RegisterTable::Input, address, words.len() as u16).await {
+    /// A WAGO controller reads its program's outputs and writes its inputs, except in its flags from 0x3000.
+    async fn reads_other_memory(&mut self, address: u16) -> Result<bool, PlcError> {
+        if !matches!(address, 0..0x1000 | 0x6000..0x7000) {
+            return Ok(false);
+        }
+        match self.read_back(WAGO_CONSTANTS_ADDRESS, WAGO_CONSTANTS.len() as u16).await {
             Err(PlcError::Rejected(_)) => Ok(false),
-            inputs => Ok(inputs? == words),
+            constants => Ok(constants? == WAGO_CONSTANTS),
         }
     }
 

@@ -17,8 +17,8 @@ pub(super) trait Words {
         self.read(address, count).await
     }
 
-    /// Whether these `words`, which were just read back, may be other memory than a write would change.
-    async fn may_be_other_memory(&mut self, _address: u16, _words: &[u16]) -> Result<bool, PlcError> {
+    /// Whether the PLC is known to return other memory at this address than a write would change.
+    async fn reads_other_memory(&mut self, _address: u16) -> Result<bool, PlcError> {
         Ok(false)
     }
 }

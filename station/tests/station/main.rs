@@ -6,6 +6,7 @@ mod calls;
 mod harness;
 mod modbus_client;
 mod modbus_server;
+mod one_writer;
 #[expect(dead_code, reason = "the seeds are never written anew")]
 #[path = "../../../tests/fuzz/src/stable.rs"]
 mod stable;

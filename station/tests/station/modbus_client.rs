@@ -35,10 +35,8 @@ struct Plc {
 enum Habit {
     Plain,
     RejectsReads,
-    /// Both functions read the same memory, which writes do not change.
-    OtherMemory,
-    /// Each read finds the next heartbeat of another station.
-    SecondWriter(u16),
+    /// Both functions read the same memory, which writes do not change. It has WAGO's constants.
+    Wago,
 }
 
 async fn start(deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
@@ -86,12 +84,18 @@ impl Plc {
         self.stream.read_exact(&mut body).await.unwrap();
         let response = if let [function @ (3 | 4), 0, first, 0, count] = body[..] {
             self.read(function, (first - BASE).into(), count.into())
+        } else if body == [3, 0x20, 2, 0, 3] {
+            if self.habit == Habit::Wago {
+                vec![3, 6, 0x12, 0x34, 0xaa, 0xaa, 0x55, 0x55]
+            } else {
+                vec![0x83, 2]
+            }
         } else {
             assert_eq!(body[..6], [16, 0, BASE + 10, 0, 12, 24]);
             let words: [u16; 12] =
                 std::array::from_fn(|at| u16::from_be_bytes([body[6 + 2 * at], body[7 + 2 * at]]));
             self.writes.push(*words.first_chunk().unwrap());
-            if self.habit != Habit::OtherMemory {
+            if self.habit != Habit::Wago {
                 self.shown = words;
             }
             body[..5].to_vec()
@@ -104,10 +108,7 @@ impl Plc {
         if self.habit == Habit::RejectsReads && first + count > 10 {
             return vec![function | 0x80, 2];
         }
-        if let Habit::SecondWriter(heartbeat) = self.habit {
-            (self.shown[6], self.habit) = (heartbeat, Habit::SecondWriter(heartbeat + 1));
-        }
-        let shown = if function == 3 || self.habit == Habit::OtherMemory { self.shown } else { [0; 12] };
+        let shown = if function == 3 || self.habit == Habit::Wago { self.shown } else { [0; 12] };
         let words = [&self.own[..], &[0; 7], &shown].concat();
         let bytes = words[first..first + count].iter().flat_map(|word| word.to_be_bytes());
         [function, 2 * count as u8].into_iter().chain(bytes).collect()
@@ -269,7 +270,7 @@ async fn other_data_is_not_overwritten() {
 #[tokio::test]
 async fn plc_that_does_not_return_the_stations_registers_gets_verdicts_and_a_warning() {
     for read_from in [RegisterTable::Holding, RegisterTable::Input] {
-        for habit in [Habit::RejectsReads, Habit::OtherMemory] {
+        for habit in [Habit::RejectsReads, Habit::Wago] {
             let (mut test, mut plc) = start_with(modbus(read_from), LIMIT, LIMIT).await;
             (plc.habit, plc.shown) = (habit, [1570; 12]);
             plc.trigger(7).await;
@@ -291,25 +292,6 @@ async fn plc_that_closes_the_connection_at_the_read_back_is_used_without_it() {
     }
     plc.habit = Habit::RejectsReads;
     plc.trigger(7).await;
-}
-
-#[tokio::test]
-async fn no_ok_is_written_beside_a_second_writer() {
-    for read_from in [RegisterTable::Holding, RegisterTable::Input] {
-        let (mut test, mut plc) = start_with(modbus(read_from), LIMIT, LIMIT).await;
-        plc.trigger(7).await;
-        let inference = test.inference().await;
-        plc.habit = Habit::SecondWriter(7000);
-        // If the station is paused meanwhile, it leaves the registers to the other one.
-        plc.respond_until(|_| matches!(check(&test), Some("second_writer" | "taken"))).await;
-        inference.respond(PASS);
-        plc.respond_until(|plc| {
-            plc.writes.last() == Some(&[0, 0, 3, 7, 20]) || check(&test) == Some("taken")
-        })
-        .await;
-        assert!(!plc.ever_saw_ok());
-        assert!(test.handle.status().problems.iter().any(|problem| problem.contains("`trigger.base`")));
-    }
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ fn other_data_stays_until_it_is_cleared() {
 
 #[test]
 fn one_value_that_no_station_writes_is_other_data() {
-    for (at, value) in [(0, 2), (1, 2), (2, 4), (4, 8), (5, 32_768), (7, 502), (8, 491)] {
+    for (at, value) in [(0, 2), (1, 2), (2, 4), (4, 256), (5, 32_768), (7, 503), (8, 492)] {
         let mut block = LEFT;
         block[at] = value;
         assert_eq!(TestStation::new().poll(&mut { block }), Finding::ForeignData(block));
@@ -222,6 +222,30 @@ fn plc_that_shows_a_write_late_is_no_second_writer() {
         finding
     });
     assert_eq!(seen, [Finding::Sole]);
+}
+
+#[test]
+fn plc_that_copies_the_block_back_after_its_scan_is_no_second_writer() {
+    let (mut station, mut block, mut copy) = (TestStation::new(), ZEROS, ZEROS);
+    // It undoes the writes of the first 30 ms in every 70.
+    let seen = findings(10_000, |millis| {
+        match millis % 70 {
+            0 => copy = block,
+            30 => block = copy,
+            _ => {}
+        }
+        station.poll(&mut block)
+    });
+    assert_eq!(seen, [Finding::Sole]);
+}
+
+#[test]
+fn word_that_the_plc_changes_beside_the_own_heartbeat_is_no_other_data() {
+    let mut block = ZEROS;
+    let mut station = TestStation::running(&mut block);
+    block[0] = 99;
+    station.guard.reconnect();
+    assert_eq!(station.poll(&mut block), Finding::Sole);
 }
 
 #[test]
