@@ -113,6 +113,30 @@ def test_status_and_a_push_compare_the_stations_in_the_members_own_files(stack, 
     line.wait_until(lambda: "overlap those of station first on line" in " ".join(line.run("status").stdout.split()))
 
 
+def test_a_station_that_was_moved_while_its_member_was_off_stays_where_it_is(stack, modbus, models, web, tmp_path):
+    def push(*tables):
+        file = tmp_path / "pushed.toml"
+        file.write_text("\n".join(tables))
+        done = line.run("config", "push", file)
+        assert done.returncode in [0, 3], done
+
+    table = lambda member: station("moved", web.url("snapshot", "moved", LOGIN), modbus.trigger(), member=member)
+    line = stack.enter_context(Line(tmp_path, [], models=models))
+    spare = join(stack, line, models)
+    push(table("spare"))
+    spare.wait_until(lambda: check(spare, "moved") == "ok")
+    spare.stop()
+    line.wait_until(lambda: line.rpc("cluster.status").get("alive") == 1)
+    # The second station shows when the member that was off has the push.
+    push(table("line"), station("marker", web.url("snapshot", "marker", LOGIN), member="spare"))
+    line.wait_until(lambda: check(line, "moved") == "ok")
+
+    spare.start()
+    rows = lambda: line.rpc("stations.list").get("stations", [])
+    running = lambda: sorted((row["name"], row["member"]) for row in rows() if row["running"])
+    line.wait_until(lambda: running() == [("marker", "spare"), ("moved", "line")] and check(line, "moved") == "ok")
+
+
 def test_a_ca_host_that_was_revoked_while_it_was_off_stops_its_station(stack, modbus, models, web, tmp_path):
     table = station("old", web.url("snapshot", "old", LOGIN), modbus.trigger())
     line = stack.enter_context(Line(tmp_path, [table], models=models))

@@ -236,6 +236,15 @@ mod tests {
     }
 
     #[test]
+    fn keys_without_a_field_in_the_web_ui_are_kept() {
+        let trigger =
+            json!({"kind": "s7", "address": "plc", "db": 7, "connection": "pg", "read_back": false});
+        let Draft { text, .. } = draft(&json!({"trigger": trigger}), None, Keep).unwrap();
+        let revisions = [SettingsRevision::unsigned(RevisionId { counter: 1, id: 0 }, None, text)];
+        assert_eq!(shown(pushed(&revisions, "cell").unwrap().1)["trigger"], trigger);
+    }
+
+    #[test]
     fn stored_password_stays_with_its_address_and_member() {
         let first = draft(&json!({"camera_user": "u"}), None, Replace).unwrap();
         assert!(is_own_file(first.files[0].as_deref().unwrap()));
