@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use lineside_gateway_core::errors::invalid;
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
@@ -217,10 +217,7 @@ pub fn answer_trigger<'a>(
                 "the body must be empty, or JSON such as {{\"part\":\"4711\",\"recipe\":2}}: {error}"
             ))
         })?;
-        let mut part = part_with_query(part, ctx.head.uri.query().unwrap_or_default())?;
-        if part.is_none() {
-            part = headers::part(&ctx.head.headers)?.map(Part::Text);
-        }
+        let part = request_part(part, ctx.head.uri.query().unwrap_or_default(), &ctx.head.headers)?;
         let _permit = ctx.enter()?;
         let result =
             trigger(shard, ctx.caller, TriggerParams { station, part, recipe }).await.map_err(rejection)?;
@@ -228,16 +225,23 @@ pub fn answer_trigger<'a>(
     })
 }
 
-/// The part number of a trigger's body, or of `?part=`.
-fn part_with_query(mut part: Option<Part>, query: &str) -> Result<Option<Part>, Rejection> {
+/// The part number of a trigger's body or of `?part=`, or else of the header.
+pub(crate) fn request_part(
+    mut part: Option<Part>,
+    query: &str,
+    request_headers: &HeaderMap,
+) -> Result<Option<Part>, Fault> {
     for (_, value) in query_pairs(query).filter(|(name, _)| name == "part") {
         let number = headers::part_number(value.trim())?;
         if part.is_some_and(|other| String::from(other) != number) {
-            return Err(Rejection::bad_request("part is given twice, with different values"));
+            return Err(invalid("part is given twice, with different values"));
         }
         part = Some(Part::Text(number));
     }
-    Ok(part)
+    if part.is_some() {
+        return Ok(part);
+    }
+    Ok(headers::part(request_headers).map_err(|rejection| invalid(rejection.message()))?.map(Part::Text))
 }
 
 /// `GET /v1/stations/{station}/image`.

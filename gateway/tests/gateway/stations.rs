@@ -159,6 +159,19 @@ async fn a_part_number_comes_from_the_body_the_query_or_else_the_header() {
         let reply = gate.caller().await.post_with(&path, &headers, body.to_owned()).await;
         assert_eq!(reply.status, if expected.is_some() { 200 } else { 400 }, "{query} {header} {body}");
         assert_eq!(reply.json()["part"].as_str(), expected);
+
+        let mut params: Value = match body {
+            "" => json!({}),
+            // A form has no counterpart in JSON-RPC.
+            "part=7" => continue,
+            json => serde_json::from_str(json).unwrap(),
+        };
+        params["station"] = "press".into();
+        let call = json!({"jsonrpc": "2.0", "id": 1, "method": "stations.trigger", "params": params});
+        let reply =
+            gate.caller().await.post_with(&format!("/rpc{query}"), &headers, call.to_string()).await.json();
+        assert_eq!(reply["result"]["part"].as_str(), expected, "{query} {header} {body}");
+        assert_eq!(reply["error"].is_null(), expected.is_some(), "{reply}");
     }
 }
 

@@ -32,7 +32,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Params, RpcCall, RpcResult, answer_query, read,
+    Params, RpcCall, RpcResult, Work, answer_query, read,
     table::{self, Row, Wire},
     work,
 };
@@ -41,6 +41,7 @@ use crate::{
     jsonrpc::{self, Body, Call, Id, Outcome},
     services::Shard,
     socket::{Out, Outbox},
+    stations::request_part,
 };
 
 /// The notification with a part of a streamed result.
@@ -67,6 +68,7 @@ pub fn answer<'a>(
         (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
         context.affinity = headers::affinity(&ctx.head.headers)?;
         context.headers = Some(&ctx.head.headers);
+        context.query = ctx.head.uri.query().unwrap_or_default();
         // The request has paid for its first call at the gateway, and has that one's place.
         context.paid = AtomicBool::new(true);
         let retry_after = || shard.shared.limits.retry_after(caller);
@@ -104,8 +106,10 @@ pub(crate) struct RpcContext<'a> {
     pub traceparent: Option<String>,
     /// The key that draws its inferences to one node, where the head names one.
     pub affinity: Option<String>,
-    /// The request's headers, which are read only for a result with URLs.
+    /// The request's headers, which are read only for a result with URLs and for a trigger's part number.
     pub headers: Option<&'a HeaderMap>,
+    /// The query of a `POST`, which can hold that number too.
+    query: &'a str,
     /// Whether the next call is charged already, and has its place.
     pub(crate) paid: AtomicBool,
     /// Where the parts of a streamed result go; `None` where there are none.
@@ -141,6 +145,7 @@ impl<'a> RpcContext<'a> {
             traceparent: None,
             affinity: None,
             headers: None,
+            query: "",
             paid: AtomicBool::new(false),
             items: None,
             left: Mutex::new(left),
@@ -229,7 +234,10 @@ impl RpcContext<'_> {
         let shared = &*self.shard.shared;
         let given = match read(shared, self.caller, row, &Json(call.params))? {
             RpcCall::Query(query) => answer_query(self.shard, &query),
-            RpcCall::Work(asked) => {
+            RpcCall::Work(mut asked) => {
+                if let (Work::TriggerStation(params), Some(headers)) = (&mut asked, self.headers) {
+                    params.part = request_part(params.part.take(), self.query, headers)?;
+                }
                 let deadline = asked.deadline(shared, self.arrived, self.timeout);
                 work(self.shard, &self.caller.clone().local_only(call.is_local_only), asked, deadline).await?
             }
