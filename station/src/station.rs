@@ -150,6 +150,11 @@ impl StationHandle {
         self.camera.upgrade()?.latest()
     }
 
+    /// The width and the height of the camera's images, if it announces them.
+    pub fn image_size(&self) -> Option<[u32; 2]> {
+        self.camera.upgrade()?.image_size()
+    }
+
     /// Its settings.
     pub fn config(&self) -> &StationConfig {
         &self.config

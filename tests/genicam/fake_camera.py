@@ -60,6 +60,9 @@ class Host:
         description = self.call("arv_fake_camera_get_genicam_xml", plain, byref(c_size_t()), result=c_char_p).decode()
         entries = "".join(f'<EnumEntry Name="{name}"><Value>{value}</Value></EnumEntry>' for name, value in ADDED.items())
         description = description.replace("</RegisterDescription>", FEATURES + "</RegisterDescription>")
+        # A second name for its software trigger, as which Aravis reads the source back.
+        alias = '<EnumEntry Name="Host"><Value>1</Value></EnumEntry>'
+        description = description.replace("<pValue>TriggerSourceRegister", alias + "<pValue>TriggerSourceRegister")
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(description.replace('<EnumEntry Name="Mono16"', entries + '<EnumEntry Name="Mono16"'))
             file.flush()

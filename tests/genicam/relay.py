@@ -11,12 +11,16 @@ SUCCESS, ACCESS_DENIED = 0, 0x8006
 
 
 class Relay:
-    """`habit(relay, address, value)` sees each write. If it returns a status, the camera does not get that write."""
+    """`habit(relay, address, value)` sees each write. If it returns a status, the camera does not get that write.
+
+    `shown` has the registers that read differently from the camera's, by address.
+    """
 
     url = "genicam://127.0.0.2"
 
     def __init__(self, habit):
         self.habit, self.is_done = habit, threading.Event()
+        self.shown = {}
         self.station, self.camera = (socket.socket(type=socket.SOCK_DGRAM) for _ in range(2))
         self.station.bind(("127.0.0.2", 3956))
         self.station.settimeout(0.05)
@@ -45,7 +49,10 @@ class Relay:
             if status is not None:
                 self.station.sendto(struct.pack(">HHHHI", status, command + 1, 4, number, 1), peer)
             elif command in READS + WRITES:
-                self.station.sendto(self.forward(packet), peer)
+                response = self.forward(packet)
+                if command in READS and (shown := self.shown.get(int.from_bytes(packet[8:12], "big"))) is not None:
+                    response = response[:-4] + shown.to_bytes(4, "big")
+                self.station.sendto(response, peer)
 
     def __enter__(self):
         self.thread.start()

@@ -6,6 +6,7 @@ import json
 import os
 import random
 import signal
+import threading
 from functools import partial
 
 import pytest
@@ -196,6 +197,29 @@ def test_a_camera_that_begins_to_run_free_is_a_fault_and_is_set_up_again(line, c
     line.wait_until(lambda: "no trigger asked for" in line.log_file.read_text())
     camera.show(part := Part(3, is_bad=True))
     assert line.inspect("gige") == part.verdict
+
+
+def test_a_frame_is_no_parts_image_if_the_camera_has_left_its_trigger_mode(line, camera):
+    """It sends one frame after the trigger and no other, as a camera can that runs free more slowly than parts come."""
+    has_left = threading.Event()
+
+    def habit(relay, address, _value):
+        if address == TRIGGER_SOFTWARE and has_left.is_set():
+            relay.shown[TRIGGER_MODE] = 0
+
+    with Relay(habit) as relay:
+        use(line, {**SMALL, "url": relay.url})
+        assert line.inspect("gige")
+        has_left.set()
+        assert line.trigger("gige")["error"]["name"] == "camera_down"
+        line.wait_until(lambda: "TriggerMode" in str(line.station("gige")["problems"]))
+        push(line, "stations = []")
+        line.wait_until(lambda: not camera.ask("read", CONTROL))
+
+
+def test_a_region_outside_the_frame_is_a_problem_before_the_first_part(line, camera):
+    use(line, SMALL, region=[0, 0, 257, 256])
+    line.wait_for_problem("is not inside the camera's image of 256 x 256")
 
 
 def test_a_camera_is_not_healthy_while_its_frames_are_incomplete(line, camera):

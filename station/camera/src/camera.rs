@@ -83,6 +83,12 @@ impl Camera {
         self.shared.feed().latest()
     }
 
+    /// The width and the height of a GenICam camera's images, which are known before the first one.
+    #[must_use]
+    pub fn image_size(&self) -> Option<[u32; 2]> {
+        self.shared.feed().size
+    }
+
     /// Returns its state now.
     #[must_use]
     pub fn health(&self) -> Health {

@@ -45,6 +45,8 @@ pub(crate) struct Feed {
     incomplete: u32,
     /// Why recent frames could not be used. Unlike `error`, it fails no request: the next frame may be complete.
     pub(crate) unusable: Option<CameraError>,
+    /// The width and the height of its images, if the camera announces them.
+    pub(crate) size: Option<[u32; 2]>,
     error: Option<CameraError>,
     frames: u64,
     dropped: u64,
@@ -66,6 +68,7 @@ impl Feed {
             loss: None,
             incomplete: 0,
             unusable: None,
+            size: None,
             error,
             frames: 0,
             dropped: 0,

@@ -1,11 +1,12 @@
 //! A GigE Vision or USB3 Vision camera: decides which of the frames from its process a part may use.
 
 mod free_run;
+mod host_name;
 mod process;
 mod settings;
 mod software;
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, net::IpAddr, time::Duration};
 
 use lineside_station_genicam::{Settings, Trigger};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -14,10 +15,11 @@ pub(crate) use self::settings::{SCHEME, problem, settings};
 use self::{
     free_run::FreeRun,
     process::{Event, Process},
-    software::{Link as _, SoftwareTrigger},
+    software::{Exposure, Link as _, SoftwareTrigger},
 };
 use crate::{
     error::CameraError,
+    feed::Feed,
     frame::{Frame, PartImage},
     shared_feed::Shared,
 };
@@ -25,29 +27,40 @@ use crate::{
 const NO_FRAME: &str = "it responds, but no frame arrives within camera_timeout; let its UDP packets through the \
                         firewall, and check the exposure time";
 
+const RETESTING: &str =
+    "it has sent a frame that no trigger asked for, and its trigger is being tested again";
+
 /// For how long after its start a camera may ignore its trigger wire.
 const ARMING: Duration = Duration::from_millis(200);
 
 /// Time between two triggers without a part while frames are incomplete, so that `status` shows when that ends.
 const RETEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the camera's process until it fails, and then releases the camera.
+/// Reads the camera until it fails.
 pub(crate) async fn read(
     settings: &Settings,
     timeout: Duration,
     shared: &Shared,
 ) -> Result<Infallible, CameraError> {
+    let connect = async |address: Option<IpAddr>| {
+        let id = address.map_or_else(|| settings.id.clone(), |address| address.to_string());
+        let Err(error) = run(&Settings { id, ..settings.clone() }, timeout, shared).await;
+        error
+    };
+    Err(host_name::connect_or_look_up(connect, host_name::address(&settings.id), |error| shared.fail(error))
+        .await)
+}
+
+/// Runs the camera's process until it fails, and then releases the camera.
+async fn run(settings: &Settings, timeout: Duration, shared: &Shared) -> Result<Infallible, CameraError> {
     let mut process = Process::spawn(settings).await?;
-    let Err(error) = match process.started().await {
-        Ok(remedy) => {
-            let mut session = Session { process: &mut process, remedy, timeout, shared };
-            match settings.trigger {
-                Trigger::Software => session.on_request().await,
-                Trigger::FreeRun => session.free_run().await,
-                Trigger::Wired(_) => session.per_part().await,
-            }
-        }
-        Err(error) => Err(error),
+    let (remedy, size) = process.started().await?;
+    shared.feed().size = Some(size);
+    let mut session = Session { process: &mut process, remedy, timeout, shared };
+    let Err(error) = match settings.trigger {
+        Trigger::Software => session.on_request().await,
+        Trigger::FreeRun => session.free_run().await,
+        Trigger::Wired(_) => session.per_part().await,
     };
     // The release can take a while, and no trigger is to wait for it.
     shared.fail(error.clone());
@@ -78,25 +91,29 @@ impl Session<'_> {
             let is_unusable = shared.feed().unusable.is_some();
             let wanted = requested.or(is_unusable.then_some(retest));
             if wanted.is_none_or(|wanted| Instant::now() < wanted) {
-                let is_unrequested = tokio::select! {
-                    frame = camera.unrequested_frame() => frame.map(|()| true)?,
-                    () = shared.requested.notified() => false,
-                    () = sleep_until(wanted.unwrap_or_else(Instant::now)), if wanted.is_some() => false,
-                };
-                if is_unrequested {
-                    camera.test_again().await?;
+                tokio::select! {
+                    frame = camera.unrequested_frame() => frame?,
+                    () = shared.requested.notified() => continue,
+                    () = sleep_until(wanted.unwrap_or_else(Instant::now)), if wanted.is_some() => continue,
                 }
-                continue;
+            } else {
+                let triggered = Instant::now().into_std();
+                if let Exposure::Own(frame) = camera.expose().await? {
+                    retest = Instant::now() + RETEST_INTERVAL;
+                    if requested.is_some() {
+                        let frame = frame
+                            .ok_or_else(|| shared.feed().count_incomplete(remedy, Instant::now().into_std()));
+                        shared.update(|feed| feed.publish_triggered(triggered, frame));
+                    } else if frame.is_some() {
+                        shared.feed().clear_incomplete();
+                    }
+                    continue;
+                }
             }
-            let (triggered, frame) = camera.expose().await?;
-            retest = Instant::now() + RETEST_INTERVAL;
-            if requested.is_some() {
-                let frame =
-                    frame.ok_or_else(|| shared.feed().count_incomplete(remedy, Instant::now().into_std()));
-                shared.update(|feed| feed.publish_triggered(triggered, frame));
-            } else if frame.is_some() {
-                shared.feed().clear_incomplete();
-            }
+            // No part waits for the test: an exposure after it could show a later part.
+            shared.update(|feed| feed.drop_frame(CameraError::Down(RETESTING.to_owned())));
+            camera.test_again().await?;
+            shared.update(Feed::recover);
         }
     }
 
@@ -128,7 +145,7 @@ impl Session<'_> {
 
     async fn per_part(&mut self) -> Result<Infallible, CameraError> {
         sleep(ARMING).await;
-        self.shared.update(crate::feed::Feed::recover);
+        self.shared.update(Feed::recover);
         loop {
             let image = match self.process.next().await? {
                 Event::Frame { frame, lost, .. } => {

@@ -17,7 +17,7 @@ use lineside_wire::wall_clock;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
-    FrameHeader, Message, Settings,
+    FrameHeader, Message, Settings, Trigger,
     aravis::{Buffer, Camera, Command, Stream},
     counter::FrameCounter,
     pixels::{Format, Layout},
@@ -41,6 +41,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait of either thread before it looks whether the process ends.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 
+const TRIGGER_MODE: &str = "TriggerMode";
+
 /// Serves the station at the standard input until that closes, a signal comes, or the camera fails.
 ///
 /// # Errors
@@ -53,7 +55,7 @@ pub fn run() -> io::Result<()> {
     requests.read_line(&mut line)?;
     let settings: Settings = serde_json::from_str(&line)?;
     socket.set_read_timeout(Some(WAKE_INTERVAL))?;
-    let station = Station { socket: Mutex::new(&socket), is_done: Arc::default() };
+    let station = Station { socket: Mutex::new(&socket), trigger: Mutex::new(()), is_done: Arc::default() };
     for signal in [SIGTERM, SIGINT, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&station.is_done))?;
     }
@@ -67,6 +69,8 @@ pub fn run() -> io::Result<()> {
 
 struct Station<'a> {
     socket: Mutex<&'a UnixStream>,
+    /// Held from a software trigger until the camera's mode has been read. Frames wait for it.
+    trigger: Mutex<()>,
     is_done: Arc<AtomicBool>,
 }
 
@@ -97,14 +101,16 @@ fn acquire(
     station: &Station<'_>,
 ) -> Result<(), String> {
     let (layout, payload) = setup::apply(camera, settings)?;
+    let mode = camera.get(TRIGGER_MODE).ok().filter(|_| settings.trigger != Trigger::FreeRun);
     let socket_bytes = (SOCKET_FRAMES * payload).max(SOCKET_BYTES_MIN);
     let not_started = |why| format!("it does not start its stream ({why})");
     let stream = camera.stream(BUFFERS, payload, socket_bytes as i32).map_err(not_started)?;
     camera.execute(Command::Start).map_err(not_started)?;
-    station.send(&Message::Started { loss_remedy: loss_remedy(camera, socket_bytes) }, &[]);
+    let size = [layout.width as u32, layout.height as u32];
+    station.send(&Message::Started { loss_remedy: loss_remedy(camera, socket_bytes), size }, &[]);
     thread::scope(|scope| {
         scope.spawn(|| station.end(forward(&stream, layout, station)));
-        station.end(control(camera, requests, station));
+        station.end(control(camera, mode.as_deref(), requests, station));
         drop(camera.execute(Command::Stop));
     });
     Ok(())
@@ -112,6 +118,7 @@ fn acquire(
 
 fn control(
     camera: &Camera,
+    mode: Option<&str>,
     requests: &mut BufReader<&UnixStream>,
     station: &Station<'_>,
 ) -> Result<(), String> {
@@ -120,8 +127,14 @@ fn control(
     while !station.is_done.load(Relaxed) {
         match requests.read(&mut [0]).map_err(|error| error.kind()) {
             Ok(1..) => {
+                // The mode is read during the exposure, so that it delays no trigger.
+                let _held = station.trigger.lock();
                 if let Err(why) = camera.execute(Command::SoftwareTrigger) {
                     station.send(&Message::Rejected(why), &[]);
+                } else if let Err(why) = check_mode(camera, mode) {
+                    // While the frame still waits.
+                    station.end(Err(why));
+                    break;
                 }
             }
             Err(ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}
@@ -135,11 +148,26 @@ fn control(
                     "it has restarted, or was cut off for seconds; check its cable and its power".to_owned()
                 );
             }
+            check_mode(camera, mode)?;
             station.send(&Message::Alive, &[]);
             pinged = wall_clock();
         }
     }
     Ok(())
+}
+
+/// Fails if the camera has left the `mode` that it had after its setup. If it runs free more slowly than parts come,
+/// each frame follows a trigger, and nothing else shows it.
+fn check_mode(camera: &Camera, mode: Option<&str>) -> Result<(), String> {
+    let Some(mode) = mode else { return Ok(()) };
+    match camera.get(TRIGGER_MODE) {
+        Ok(changed) if changed != mode => Err(format!(
+            "its {TRIGGER_MODE} has changed to {changed}, so it can send frames that no trigger asked for; if that \
+             repeats, look for a program that writes to it, or update its firmware"
+        )),
+        // A camera that does not respond fails its ping.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 fn forward(stream: &Stream<'_>, layout: Layout, station: &Station<'_>) -> Result<(), String> {
@@ -183,6 +211,7 @@ fn forward_buffer(
                 lost: counter.complete(image.id),
             };
             *misfits = 0;
+            drop(station.trigger.lock());
             station.send(&Message::Frame(header), &[&file.head, &file.rows]);
         }
         None => {

@@ -34,6 +34,12 @@ struct GError {
     message: Text,
 }
 
+#[repr(C)]
+struct GSList {
+    data: Object,
+    next: *const GSList,
+}
+
 macro_rules! functions {
     ($($name:ident $arguments:tt $(-> $result:ty)?;)*) => {
         /// The loaded library.
@@ -41,13 +47,16 @@ macro_rules! functions {
             $($name: unsafe extern "C" fn $arguments $(-> $result)?,)*
             /// Since 0.8.23.
             image_padding: Option<unsafe extern "C" fn(Object, *mut c_int, *mut c_int)>,
+            /// Only in glibc.
+            configure_lookup: Option<unsafe extern "C" fn(Text, Text) -> c_int>,
         }
 
         fn resolve(library: &'static Library) -> Result<Aravis, libloading::Error> {
-            // SAFETY: the types are those of the headers of Aravis 0.8 and GLib, and the library is never unloaded.
+            // SAFETY: the types are those of the headers of Aravis 0.8, GLib and glibc, and the library is never unloaded.
             unsafe {
                 let image_padding = library.get("arv_buffer_get_image_padding").ok().map(|symbol| *symbol);
-                Ok(Aravis { $($name: *library.get(stringify!($name))?,)* image_padding })
+                let configure_lookup = library.get("__nss_configure_lookup").ok().map(|symbol| *symbol);
+                Ok(Aravis { $($name: *library.get(stringify!($name))?,)* image_padding, configure_lookup })
             }
         }
     };
@@ -88,6 +97,9 @@ functions! {
     arv_device_read_register(Object, u64, *mut u32, ErrorOut) -> c_int;
     arv_gv_device_is_controller(Object) -> c_int;
     arv_dom_node_get_node_name(Object) -> Text;
+    arv_gc_enumeration_get_entries(Object) -> *const GSList;
+    arv_gc_enum_entry_get_value(Object, ErrorOut) -> i64;
+    arv_gc_feature_node_get_name(Object) -> Text;
     arv_gc_feature_node_set_value_from_string(Object, Text, ErrorOut);
     arv_gc_feature_node_get_value_as_string(Object, ErrorOut) -> Text;
     arv_stream_push_buffer(Object, Object);
@@ -157,6 +169,14 @@ impl Aravis {
         }
     }
 
+    /// Makes this whole process look host names up only in `/etc/hosts`.
+    pub(crate) fn turn_off_dns(&self) {
+        if let Some(configure) = self.configure_lookup {
+            // SAFETY: both texts are constants. A camera's process calls this first, so no thread is in a lookup.
+            unsafe { configure(c"hosts".as_ptr(), c"files".as_ptr()) };
+        }
+    }
+
     pub(crate) fn open(&'static self, id: &str) -> Result<Camera, String> {
         let id = c_text(id)?;
         // SAFETY: the id outlives the call.
@@ -213,6 +233,7 @@ pub(crate) enum Quantity {
 pub(crate) enum Kind {
     Boolean,
     Command,
+    Enumeration,
     Float,
     Other,
 }
@@ -273,9 +294,27 @@ impl Camera {
         Ok(match element.as_str() {
             "Boolean" => Kind::Boolean,
             "Command" => Kind::Command,
+            "Enumeration" => Kind::Enumeration,
             "Float" | "FloatReg" | "Converter" => Kind::Float,
             _ => Kind::Other,
         })
+    }
+
+    /// The number that the entry `name` of an enumeration stands for.
+    pub(crate) fn entry_value(&self, feature: &str, name: &str) -> Option<i64> {
+        let aravis = self.aravis;
+        let node = self.node(feature).ok().filter(|_| self.kind(feature) == Ok(Kind::Enumeration))?;
+        // SAFETY: the node is an enumeration. It owns its list of entries, and both live as long as the camera.
+        unsafe {
+            let mut rest = (aravis.arv_gc_enumeration_get_entries)(node);
+            while let Some(&GSList { data: entry, next }) = rest.as_ref() {
+                if copied((aravis.arv_gc_feature_node_get_name)(entry)) == name {
+                    return aravis.checked(|error| (aravis.arv_gc_enum_entry_get_value)(entry, error)).ok();
+                }
+                rest = next;
+            }
+        }
+        None
     }
 
     /// Executes a feature of [`Kind::Command`].

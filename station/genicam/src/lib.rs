@@ -19,4 +19,6 @@ mod values;
 pub use acquisition::run;
 pub use aravis::{Device, discover};
 pub use pixels::format_names;
-pub use protocol::{FILE_BYTES_MAX, FrameHeader, Message, SUBCOMMAND, Settings, TRIGGER, Trigger};
+pub use protocol::{
+    FILE_BYTES_MAX, FrameHeader, Message, NOT_OPENED, SUBCOMMAND, Settings, TRIGGER, Trigger,
+};

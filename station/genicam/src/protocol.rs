@@ -12,6 +12,10 @@ pub const SUBCOMMAND: &str = "run-camera";
 /// After the settings, each such byte is a software trigger. The end of the stream releases the camera.
 pub const TRIGGER: u8 = b'T';
 
+/// How a [`Message::Failed`] begins if the id has opened no camera. It may be a host name, which the process does not
+/// look up.
+pub const NOT_OPENED: &str = "it cannot be opened";
+
 /// Largest image file: that of a request.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 
@@ -54,6 +58,8 @@ pub enum Message {
     Started {
         /// What to do if frames arrive incomplete.
         loss_remedy: String,
+        /// The width and the height of its frames.
+        size: [u32; 2],
     },
     /// The camera still responds. It comes once a second.
     Alive,

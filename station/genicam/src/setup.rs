@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use crate::{
-    FILE_BYTES_MAX, Settings, Trigger,
+    FILE_BYTES_MAX, NOT_OPENED, Settings, Trigger,
     aravis::{Aravis, Camera, Command, Kind, Quantity},
     format_names,
     pixels::{Format, Layout},
@@ -35,7 +35,8 @@ const TAKEN: &str = "another program controls it; close that program, such as th
 
 pub(crate) fn open(id: &str) -> Result<Camera, String> {
     let aravis = Aravis::load()?;
-    // Aravis looks a name up in the DNS unless a discovery has found it.
+    // Aravis looks up each name that no discovery has found, and silent servers would hold it for most of a minute.
+    aravis.turn_off_dns();
     let found = if id.parse::<Ipv4Addr>().is_ok() { Vec::new() } else { aravis.discover() };
     // Aravis knows a serial number only behind its vendor's name.
     let mut with_serial = found.iter().filter(|device| device.serial == id);
@@ -48,7 +49,7 @@ pub(crate) fn open(id: &str) -> Result<Camera, String> {
         Ok(_) => Err(TAKEN.to_owned()),
         Err(error) if error.contains("access-denied") || error.contains("_BUSY") => Err(TAKEN.to_owned()),
         Err(error) => Err(format!(
-            "it cannot be opened ({error}); check its cable, its power and its subnet, or for USB the right to its \
+            "{NOT_OPENED} ({error}); check its cable, its power and its subnet, or for USB the right to its \
              device. `lineside cameras` lists the cameras that this machine finds"
         )),
     }
@@ -122,9 +123,15 @@ fn set_trigger(camera: &Camera, source: &str) -> Result<(), String> {
 /// The first feature of the trigger that can be read and is wrong, with its wanted and its actual value.
 fn trigger_mismatch<'a>(camera: &Camera, source: &'a str) -> Option<(&'static str, &'a str, String)> {
     [("TriggerSource", source), ("TriggerMode", "On")].into_iter().find_map(|(feature, wanted)| {
-        let taken = camera.get(feature).ok().filter(|taken| !taken.is_empty() && taken != wanted)?;
-        Some((feature, wanted, taken))
+        let taken = camera.get(feature).ok()?;
+        let is_wrong = !taken.is_empty() && taken != wanted && !is_alias(camera, feature, wanted, &taken);
+        is_wrong.then_some((feature, wanted, taken))
     })
+}
+
+/// Whether an enumeration has both names for one value. Aravis reads that value as only one of them.
+fn is_alias(camera: &Camera, feature: &str, wanted: &str, taken: &str) -> bool {
+    camera.entry_value(feature, wanted).is_some_and(|value| camera.entry_value(feature, taken) == Some(value))
 }
 
 fn set_features(camera: &Camera, features: &[(String, String)]) -> Result<(), String> {
@@ -154,7 +161,9 @@ fn set(camera: &Camera, feature: &str, value: &str) -> Result<(), String> {
     let value = normalize(kind, value)?;
     camera.set(feature, value)?;
     match camera.get(feature) {
-        Ok(taken) if !is_same(kind, value, &taken) => Err(format!("it changes {value} to {taken}")),
+        Ok(taken) if !is_same(kind, value, &taken) && !is_alias(camera, feature, value, &taken) => {
+            Err(format!("it changes {value} to {taken}"))
+        }
         // Some features can only be written.
         Ok(_) | Err(_) => Ok(()),
     }

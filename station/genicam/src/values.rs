@@ -17,7 +17,7 @@ pub(crate) fn normalize(kind: Kind, value: &str) -> Result<&str, String> {
         Kind::Boolean if is_any(["true", "1"]) => Ok("true"),
         Kind::Boolean if is_any(["false", "0"]) => Ok("false"),
         Kind::Boolean => Err("expected true or false".to_owned()),
-        Kind::Float | Kind::Other => Ok(value),
+        Kind::Enumeration | Kind::Float | Kind::Other => Ok(value),
     }
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn is_same(kind: Kind, wanted: &str, taken: &str) -> bool {
     wanted == taken
         // An automatic adjustment turns itself off when it is done.
         || (wanted, taken) == ("Once", "Off")
-        || wanted.parse().is_ok_and(is_close)
+        || wanted.parse::<f64>().is_ok_and(is_close)
         || prefixed_integer(wanted).is_some_and(is_close)
 }
 

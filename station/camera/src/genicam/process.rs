@@ -1,7 +1,7 @@
 //! The child process that holds a GenICam camera, and the socket to it.
 
 use std::{
-    env, io,
+    io,
     os::{
         fd::OwnedFd,
         unix::{net, process::CommandExt as _},
@@ -32,9 +32,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Longest wait for the process to release the camera, which otherwise stays taken for seconds.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const EXIT_POLL: Duration = Duration::from_millis(10);
-
-/// Aravis looks up the name of a camera that is off, and silent DNS servers would hold it for most of a minute.
-const RESOLVER_OPTIONS: &str = "timeout:1 attempts:1";
 
 /// Longest message.
 const LINE_BYTES_MAX: u64 = 16 << 10;
@@ -68,10 +65,6 @@ impl Process {
             let (ours, theirs) = net::UnixStream::pair()?;
             let mut command = Command::new(lineside_disk::own_program()?);
             command.arg0("lineside").arg(SUBCOMMAND).stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
-            command.env(
-                "RES_OPTIONS",
-                format!("{RESOLVER_OPTIONS} {}", env::var("RES_OPTIONS").unwrap_or_default()),
-            );
             ours.set_nonblocking(true)?;
             let mut socket = BufReader::new(UnixStream::from_std(ours)?);
             socket.write_all(format!("{}\n", serde_json::to_string(settings)?).as_bytes()).await?;
@@ -88,11 +81,11 @@ impl Process {
         spawn().await.map_err(|error| CameraError::Down(format!("cannot start its process: {error}")))
     }
 
-    /// Waits until the camera acquires, and returns the remedy for incomplete frames.
-    pub(super) async fn started(&mut self) -> Result<String, CameraError> {
+    /// Waits until the camera acquires, and returns the remedy for incomplete frames and the size of a frame.
+    pub(super) async fn started(&mut self) -> Result<(String, [u32; 2]), CameraError> {
         loop {
-            if let (Message::Started { loss_remedy }, _) = self.receive().await? {
-                return Ok(loss_remedy);
+            if let (Message::Started { loss_remedy, size }, _) = self.receive().await? {
+                return Ok((loss_remedy, size));
             }
         }
     }

@@ -44,6 +44,15 @@ pub(super) trait Link {
     async fn next(&mut self) -> Result<Event, CameraError>;
 }
 
+/// What follows a trigger.
+#[derive(Debug)]
+pub(super) enum Exposure {
+    /// Its frame, unless that is incomplete.
+    Own(Option<Frame>),
+    /// A frame from before it. [`SoftwareTrigger::test_again`] must follow.
+    Unrequested,
+}
+
 /// A camera that sends one frame for each trigger, and no other.
 pub(super) struct SoftwareTrigger<'a, L> {
     link: &'a mut L,
@@ -84,26 +93,23 @@ impl<'a, L: Link> SoftwareTrigger<'a, L> {
         Ok(first.or(second).is_some())
     }
 
-    /// Triggers the camera. Returns the time of that, and the frame unless it is incomplete.
-    pub(super) async fn expose(&mut self) -> Result<(std::time::Instant, Option<Frame>), CameraError> {
-        loop {
-            let triggered = Instant::now();
-            self.link.trigger().await;
-            let frame = match self.next_before(triggered + self.timeout).await? {
-                Some(Event::Frame { frame, .. }) if frame.arrived < triggered.into_std() => {
-                    // That of this trigger is still to come.
-                    self.allowed = 1;
-                    self.test_again().await?;
-                    continue;
-                }
-                Some(Event::Frame { frame, .. }) => Some(frame),
-                Some(Event::Incomplete) => None,
-                Some(Event::Rejected(why)) => return Err(rejected(&why)),
-                None => return Err(ignored(triggered.saturating_duration_since(self.last_frame))),
-            };
-            self.last_frame = Instant::now();
-            return Ok((triggered.into_std(), frame));
-        }
+    /// Triggers the camera once.
+    pub(super) async fn expose(&mut self) -> Result<Exposure, CameraError> {
+        let triggered = Instant::now();
+        self.link.trigger().await;
+        let frame = match self.next_before(triggered + self.timeout).await? {
+            Some(Event::Frame { frame, .. }) if frame.arrived < triggered.into_std() => {
+                // That of this trigger is still to come.
+                self.allowed = 1;
+                return Ok(Exposure::Unrequested);
+            }
+            Some(Event::Frame { frame, .. }) => Some(frame),
+            Some(Event::Incomplete) => None,
+            Some(Event::Rejected(why)) => return Err(rejected(&why)),
+            None => return Err(ignored(triggered.saturating_duration_since(self.last_frame))),
+        };
+        self.last_frame = Instant::now();
+        Ok(Exposure::Own(frame))
     }
 
     /// Waits for a frame while no trigger is under way. [`Self::test_again`] must follow. Cancel safe.
@@ -295,9 +301,9 @@ mod tests {
 
     /// Asserts that a part's frame was exposed at its trigger.
     async fn inspect(trigger: &mut SoftwareTrigger<'_, TestCamera>) {
-        let (triggered, frame) = trigger.expose().await.unwrap();
-        let expected = (Instant::from_std(triggered) - trigger.link.start).as_millis().to_string();
-        assert_eq!(frame.unwrap().bytes, expected);
+        let expected = trigger.link.start.elapsed().as_millis().to_string();
+        let exposure = trigger.expose().await.unwrap();
+        assert!(matches!(&exposure, Exposure::Own(Some(frame)) if frame.bytes == expected), "{exposure:?}");
     }
 
     async fn failure(mut camera: TestCamera) -> String {
@@ -355,6 +361,8 @@ mod tests {
         for pause in [60_000, 60_000, 60_000, 50] {
             trigger.link.expose();
             sleep(ms(pause)).await;
+            assert!(matches!(trigger.expose().await, Ok(Exposure::Unrequested)));
+            trigger.test_again().await.unwrap();
             inspect(&mut trigger).await;
         }
         trigger.link.expose();
@@ -369,7 +377,8 @@ mod tests {
         trigger.test().await.unwrap();
         trigger.link.run_free(ms(2000));
         sleep(ms(2100)).await;
-        assert_eq!(trigger.expose().await.unwrap_err(), down(UNREQUESTED));
+        assert!(matches!(trigger.expose().await, Ok(Exposure::Unrequested)));
+        assert_eq!(trigger.test_again().await, Err(down(UNREQUESTED)));
     }
 
     #[tokio::test(start_paused = true)]
