@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import re
 import socket
 import ssl
 import struct
@@ -11,7 +12,7 @@ import pytest
 from cameras import PASSWORD, USER, WebCamera
 from harness import free_port
 from line import PART, Line, Plc, PlcServer, modbus_client, modbus_server, station
-from parts import Part
+from parts import SIZE, Part, Scene
 
 LOGIN = {"user": USER, "password_file": "camera.key"}
 SO_ATTACH_FILTER = 26
@@ -35,6 +36,22 @@ def test_digest_works_with_auth_int_on_offer_or_alone(stack, models, tmp_path):
     stations = [station(name, {"url": camera.url("snapshot", name), **LOGIN}) for name, camera in cameras.items()]
     line = start(stack, tmp_path, stations, models)
     assert [line.inspect(name) for name in offers] == [Part(0).verdict] * 3
+
+
+def test_images_that_cannot_be_used_are_a_problem_before_the_first_part(stack, models, tmp_path):
+    camera = stack.enter_context(WebCamera())
+    stations = [
+        station("garbled", {"url": camera.url("snapshot", "garbled"), **LOGIN}),
+        station("small", {"url": camera.url("snapshot", "small"), **LOGIN}, region=[0, 0, SIZE + 1, SIZE]),
+    ]
+    scene = camera.scenes["garbled"]
+    # A whole file in which no row of pixels has a width.
+    scene.file = lambda: re.sub(rb"(?s)(\xff\xc0.{5})..", rb"\1\0\0", Scene.file(scene), count=1)
+    line = start(stack, tmp_path, stations, models)
+    line.wait_for_problem(f"is not inside the camera's image of {SIZE} x {SIZE}")
+    line.wait_for_problem("cannot be decoded")
+    del scene.file
+    line.wait_until(lambda: not line.station("garbled")["problems"])
 
 
 def test_a_rejected_login_is_not_repeated_until_the_password_changes(stack, models, tmp_path):

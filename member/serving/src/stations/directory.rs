@@ -31,6 +31,7 @@ use tokio::{
 
 use super::{
     cameras::Cameras,
+    image_watch::ImageWatch,
     metrics::{Snapshot, Tally},
     overlaps,
     placement::place,
@@ -61,6 +62,7 @@ pub struct Directory {
 
 pub(super) struct LocalStation {
     pub(super) handle: StationHandle,
+    pub(super) images: ImageWatch,
     pub(super) tally: Arc<Tally>,
     pub(super) model_problems: Vec<String>,
     pub(super) model_warnings: Vec<String>,
@@ -87,6 +89,7 @@ struct ForwardedImage {
 impl LocalStation {
     pub(super) fn status(&self) -> Status {
         let mut status = self.handle.status();
+        status.problems.extend(self.images.problem());
         status.problems.extend(self.model_problems.iter().cloned());
         status.warnings.extend(self.model_warnings.iter().cloned());
         status.image_check = self.has_image_check;

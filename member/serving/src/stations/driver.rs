@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     directory::{Directory, LocalStation},
+    image_watch::ImageWatch,
     inspector::GatewayInspector,
     metrics::Tally,
     observer::StationObserver,
@@ -155,6 +156,7 @@ impl Driver {
             let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
             let local = LocalStation {
                 handle: station.handle(),
+                images: ImageWatch::start(station.handle()),
                 tally,
                 model_problems: Vec::new(),
                 model_warnings: Vec::new(),

@@ -4,6 +4,7 @@
 //! settings, roster ─► placement ─► driver ─► Station ─► inspector ─► the gateway's inference service
 //!                                     │          └────► observer ─► metrics, records
 //!                                     └─► problems ─► gossip ─► status
+//! the camera's last image ─► image_watch ─► status
 //! any gateway ─► directory ─► the station here, or `stations.forward` to its member
 //! ```
 //!
@@ -12,6 +13,7 @@
 pub mod cameras;
 mod directory;
 mod driver;
+mod image_watch;
 mod inspector;
 mod metrics;
 mod observer;

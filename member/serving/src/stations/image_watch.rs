@@ -1,0 +1,92 @@
+//! Finds images that no model could get, before a part shows it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lineside_gateway::worker_pool;
+use lineside_node::DecodedImage;
+use lineside_station::{Counts, StationHandle};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// Time between two looks at a station, and so between two checks while its images cannot be used.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For how long a usable image or a verdict stands for the next images. So a busy line decodes none twice.
+const USABLE_FOR: Duration = Duration::from_secs(10);
+
+/// Checks a station's images until it is dropped.
+pub(super) struct ImageWatch {
+    problem: watch::Receiver<Option<String>>,
+    _task: JoinSet<()>,
+}
+
+impl ImageWatch {
+    pub(super) fn start(station: StationHandle) -> Self {
+        let (found, problem) = watch::channel(None);
+        let mut task = JoinSet::new();
+        task.spawn(run(station, found));
+        Self { problem, _task: task }
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.borrow().clone()
+    }
+}
+
+async fn run(station: StationHandle, found: watch::Sender<Option<String>>) {
+    let region = station.config().region;
+    let (mut verdicts, mut checked, mut due) = (0, None, Instant::now());
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Counts { ok, nok, .. } = station.status().counts;
+        let has_verdict = std::mem::replace(&mut verdicts, ok + nok) != ok + nok;
+        let image = station.latest_image().filter(|(number, _)| checked != Some(*number));
+        let problem = match (station.image_size(), image) {
+            // Such a camera may send nothing before a part, and its files are written here.
+            (Some(size), _) => region_problem(size, region),
+            _ if has_verdict => None,
+            (None, Some((number, frame))) if due <= Instant::now() => {
+                checked = Some(number);
+                worker_pool::run(usize::MAX, move || file_problem(frame.bytes, region)).await
+            }
+            (None, _) => continue,
+        };
+        if problem.is_none() {
+            due = Instant::now() + USABLE_FOR;
+        }
+        found.send_replace(problem);
+    }
+}
+
+fn file_problem(file: Bytes, region: Option<[u32; 4]>) -> Option<String> {
+    match DecodedImage::decode(file) {
+        Ok(image) => region_problem(image.size(), region),
+        Err(why) => Some(format!("its camera's image cannot be decoded ({why}): check the camera's format")),
+    }
+}
+
+fn region_problem([width, height]: [u32; 2], region: Option<[u32; 4]>) -> Option<String> {
+    let region = region.filter(|&[_, _, right, bottom]| width < right || height < bottom)?;
+    Some(format!(
+        "its region {region:?} is not inside the camera's image of {width} x {height} pixels: correct `region`, or \
+         the camera's resolution"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn region_may_reach_the_edge_but_not_cross_it() {
+        let regions = [None, Some([1, 1, 64, 48]), Some([1, 1, 65, 48]), Some([1, 1, 64, 49])];
+        assert_eq!(
+            regions.map(|region| region_problem([64, 48], region).is_some()),
+            [false, false, true, true]
+        );
+    }
+}
