@@ -29,6 +29,7 @@ def test_the_wheel_gives_a_verdict_from_an_environment_that_is_not_activated(tmp
     subprocess.run([*pip, f"--find-links={PACKAGES}/wheelhouse", f"{wheel}[cpu]"], check=True)
 
     samples = venv / "share/lineside/samples"
+    assert (samples / "plc/modbus.st").exists()
     with InstalledMember(tmp_path, models=samples / "models", binary=venv / "bin/lineside") as member:
         member.wait_for_models(["surface-defects"])
         for image, verdict in [("scratch-00.png", "NOK"), ("ok-00.png", "OK")]:
