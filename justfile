@@ -115,6 +115,11 @@ station *args="":
     cargo test --workspace --no-run --quiet
     LINESIDE_STATION_TRIGGERS=2000 LINESIDE_STATION_PARTS=500 tests/station/run {{args}}
 
+# The programs of deploy/plc, scan by scan against stations. Arguments go to pytest.
+plc *args="":
+    cargo test --workspace --no-run --quiet
+    tests/plc/run {{args}}
+
 # Stations with Aravis's fake GigE Vision camera, as an ordinary user in a network namespace. Arguments go to pytest.
 genicam *args="":
     cargo test --workspace --no-run --quiet
