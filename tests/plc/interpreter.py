@@ -7,10 +7,11 @@ import copy
 import functools
 import operator
 import struct
+from typing import Any
 
 from blark.parse import new_parser
 
-OPERATORS = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, "+": operator.add, "MOD": operator.mod}
+OPERATORS: dict[str, Any] = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, "+": operator.add, "MOD": operator.mod}
 LOGIC = {"AND": operator.and_, "OR": operator.or_}
 FORMATS = {"SINT": "b", "INT": "h", "DINT": "i"}
 

@@ -9,6 +9,7 @@ import math
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 from cameras import LOGIN, WebCamera
 from harness import TIMEOUT_S, wait_until
@@ -38,7 +39,7 @@ class Rig:
         # When the link moves next. It is infinite while the station is dead.
         self.due_ms = 0.0
         # From when on the next message is late, and by how much.
-        self.lateness = None
+        self.lateness: Any = None
 
     def word(self, offset):
         return self.link.seen[offset].value
@@ -109,7 +110,12 @@ class Handshake(Rig):
     def settle(self):
         """Ends all faults, and waits for a ready that is not left over."""
         self.program["Request"], self.due_ms, self.lateness, heartbeats = False, 0, None, set()
-        self.run(lambda: heartbeats.add(self.word(HEARTBEAT)) or (len(heartbeats) > 2 and self.word(READY)), is_patient=True)
+
+        def is_ready():
+            heartbeats.add(self.word(HEARTBEAT))
+            return len(heartbeats) > 2 and self.word(READY)
+
+        self.run(is_ready, is_patient=True)
 
     def request(self, part):
         self.scene.part, self.has_passed = part, False
@@ -150,9 +156,12 @@ class Wire(Rig):
 
     POLL_MS = 100
     IMAGE_MS = 60
+    # A second connection, on which the test sees the station without delay.
+    probe: Any = None
+    heartbeat: int | None
 
     def table(self, _web, home):
-        self.fifo, self.scene, self.probe = home / f"{self.name}.images", Scene(), None
+        self.fifo, self.scene = home / f"{self.name}.images", Scene()
         self.open_camera()
         # The parts that have had no `Done`, and whether the others passed.
         self.waiting, self.passed = [], {}
