@@ -122,14 +122,18 @@ pub struct GatewayConfig {
     /// what it sends as `X-Api-Key` or bearer token. Nobody vouches for what is no key of the cluster, so an address
     /// brings at most 16 such names that have a rate of their own; further ones share the address's. A key can have a
     /// rate of its own instead of this one.
-    pub rate_per_second: f64,
+    pub rate_per_second: u32,
+    /// What a fractional rate adds to `rate_per_second`. [`Self::client_rate`] is their sum.
+    pub rate_fraction: f64,
     /// Requests that a client may send at once before its rate holds it back.
     pub burst: u32,
     /// Bytes of request bodies per second and client; 0 sets no limit. One body that is longer than a second's worth is
     /// let through when the client has its full quota, and then pays it off.
     pub bytes_per_second: u32,
     /// Inferences per second and model, of all clients together; 0 sets no limit.
-    pub model_rate_per_second: f64,
+    pub model_rate_per_second: u32,
+    /// What a fractional rate adds to `model_rate_per_second`. [`Self::model_rate`] is their sum.
+    pub model_rate_fraction: f64,
     /// Whether the rate limits count for all gateways together.
     pub cluster_limits: bool,
     /// Whether answers carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
@@ -210,10 +214,12 @@ impl Default for GatewayConfig {
             connections_max: 1_024,
             connections_per_address_max: 256,
             keep_alive: Duration::from_secs(60),
-            rate_per_second: 0.0,
+            rate_per_second: 0,
+            rate_fraction: 0.0,
             burst: 100,
             bytes_per_second: 0,
-            model_rate_per_second: 0.0,
+            model_rate_per_second: 0,
+            model_rate_fraction: 0.0,
             cluster_limits: false,
             x_ratelimit: false,
             attempts_max: NonZeroU8::new(3).expect("3 is not 0"),
@@ -236,6 +242,26 @@ impl Default for GatewayConfig {
             notice: Duration::from_secs(1),
             drain_max: Duration::from_secs(30),
         }
+    }
+}
+
+impl GatewayConfig {
+    /// Requests per second and client; 0 sets no limit.
+    pub fn client_rate(&self) -> f64 {
+        f64::from(self.rate_per_second) + self.rate_fraction
+    }
+
+    pub fn set_client_rate(&mut self, rate: f64) {
+        (self.rate_per_second, self.rate_fraction) = (rate as u32, rate.fract());
+    }
+
+    /// Inferences per second and model; 0 sets no limit.
+    pub fn model_rate(&self) -> f64 {
+        f64::from(self.model_rate_per_second) + self.model_rate_fraction
+    }
+
+    pub fn set_model_rate(&mut self, rate: f64) {
+        (self.model_rate_per_second, self.model_rate_fraction) = (rate as u32, rate.fract());
     }
 }
 

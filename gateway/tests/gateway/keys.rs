@@ -238,7 +238,7 @@ async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
 
 #[tokio::test]
 async fn keys_of_the_cluster_share_no_quota_of_their_address() {
-    let limits = GatewayConfig { rate_per_second: 1.0, burst: 2, ..config() };
+    let limits = GatewayConfig { rate_per_second: 1, burst: 2, ..config() };
     let gate = Gate::paused(limits);
     let office = Office::new();
     let keys: Vec<_> = (0..30).map(|n| office.key(&Office::order(&format!("press-{n}")))).collect();

@@ -14,7 +14,7 @@ const REQUEST: &str = r#"{"inputs":[]}"#;
 
 /// On a paused clock, what is used up stays used up.
 fn limited(burst: u32) -> GatewayConfig {
-    GatewayConfig { rate_per_second: 1.0, burst, ..config() }
+    GatewayConfig { rate_per_second: 1, burst, ..config() }
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn invented_keys_do_not_lift_the_limit_of_an_address() {
 
 #[tokio::test]
 async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has_share_one() {
-    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3.0, x_ratelimit: true, ..config() });
+    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3, x_ratelimit: true, ..config() });
     let mut caller = gate.caller().await;
     let mut served = 0;
     let mut refused = 0;

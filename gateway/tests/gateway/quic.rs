@@ -132,7 +132,7 @@ async fn the_limits_are_those_of_the_whole_gateway() {
     assert!(first.is_ok());
     assert_eq!(second, FaultCode::Busy);
 
-    let cluster = TestCluster::new(GatewayConfig { rate_per_second: 1.0, burst: 2, ..config() });
+    let cluster = TestCluster::new(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
     let (since, mut served) = (Instant::now(), 0_u64);
     let failure = eventually("the quota is used up", async || {
         let reply = cluster.call(infer("echo", &[])).await;

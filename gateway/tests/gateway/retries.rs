@@ -125,10 +125,11 @@ async fn a_lone_client_that_waits_as_told_is_served_under_every_limit() {
         for seed in 1..8_u64 {
             let mut rng = StdRng::seed_from_u64(seed);
             let gate = Gate::paused(GatewayConfig {
-                rate_per_second: if seed & 1 == 0 { 0.0 } else { 2.5 },
+                rate_per_second: if seed & 1 == 0 { 0 } else { 2 },
+                rate_fraction: if seed & 1 == 0 { 0.0 } else { 0.5 },
                 burst: rng.random_range(1..=5),
                 bytes_per_second: if seed & 2 == 0 { 0 } else { 1024 },
-                model_rate_per_second: if seed & 4 == 0 { 0.0 } else { 0.5 },
+                model_rate_fraction: if seed & 4 == 0 { 0.0 } else { 0.5 },
                 ..config()
             });
             gate.line.has_tasks.store(true, Ordering::SeqCst);
@@ -157,9 +158,9 @@ async fn a_lone_client_that_waits_as_told_is_served_under_every_limit() {
 #[tokio::test]
 async fn a_peer_that_waits_as_told_is_served_and_its_probes_are_free() {
     for limits in [
-        GatewayConfig { rate_per_second: 1.0, burst: 1, ..config() },
+        GatewayConfig { rate_per_second: 1, burst: 1, ..config() },
         GatewayConfig { bytes_per_second: 1024, ..config() },
-        GatewayConfig { model_rate_per_second: 0.9, ..config() },
+        GatewayConfig { model_rate_fraction: 0.9, ..config() },
     ] {
         let cluster = TestCluster::new(limits);
         let tensors = [Tensor::new("x", Datatype::Uint8, vec![1_100], vec![7; 1_100].into()).unwrap()];
@@ -176,7 +177,7 @@ async fn a_peer_that_waits_as_told_is_served_and_its_probes_are_free() {
 
 #[tokio::test]
 async fn the_web_ui_and_probes_report_the_quota_and_use_none_of_it() {
-    let gate = Gate::paused(GatewayConfig { rate_per_second: 0.5, burst: 1, x_ratelimit: true, ..config() });
+    let gate = Gate::paused(GatewayConfig { rate_fraction: 0.5, burst: 1, x_ratelimit: true, ..config() });
     let (mut caller, grpc) = (gate.caller().await, Client::of(&gate).await);
     for (remaining, status) in [("1", 200), ("0", 429)] {
         for path in ["/", "/docs", "/openapi.json", "/v2/models/echo/ready"] {
@@ -200,7 +201,7 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
     for cluster_limits in [false, true] {
         let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
         let limits =
-            GatewayConfig { rate_per_second: 1.0, burst: 1, cluster_limits, trusted_proxies, ..config() };
+            GatewayConfig { rate_per_second: 1, burst: 1, cluster_limits, trusted_proxies, ..config() };
         let (gate, office) = (Gate::paused(limits), Office::new());
         let key = office.key(&Office::order("press"));
         office.tell(&gate);
@@ -221,7 +222,7 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
 
 #[tokio::test]
 async fn a_key_that_may_not_run_a_model_uses_none_of_its_quota() {
-    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 1.0, ..config() });
+    let gate = Gate::paused(GatewayConfig { model_rate_per_second: 1, ..config() });
     let office = Office::new();
     let key = office.key(&ApiKeyOrder { models: vec!["add".to_owned()], ..Office::order("weld") });
     office.tell(&gate);

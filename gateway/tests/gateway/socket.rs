@@ -358,7 +358,7 @@ impl Socket {
 
 #[tokio::test]
 async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
-    let gate = Gate::paused(GatewayConfig { rate_per_second: 1.0, burst: 4, ..config() });
+    let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 4, ..config() });
     // Opening costs one.
     let mut socket = Socket::open(&gate).await;
     let health = |id: i32| call("health", &json!({}), &json!(id));

@@ -23,7 +23,7 @@ pub(crate) fn gate_with(config: GatewayConfig) -> Gate {
 
 /// The same with a quota of three calls, which does not refill.
 pub(crate) fn limited_gate() -> Gate {
-    with_tasks(Gate::paused(GatewayConfig { rate_per_second: 1.0, burst: 3, ..config() }))
+    with_tasks(Gate::paused(GatewayConfig { rate_per_second: 1, burst: 3, ..config() }))
 }
 
 fn with_tasks(gate: Gate) -> Gate {

@@ -143,10 +143,12 @@ impl Key {
 }
 
 /// One row for each setting: what is allowed, what it does. `live` puts a change in force while a member runs, `as` names
-/// another way to write its type than the usual one, `via` another way to read it, `if` a rule for its values.
+/// another way to write its type than the usual one, `via` another way to read it, `if` a rule for its values, `with` the
+/// getter and setter of a value that is not one field.
 macro_rules! keys {
     ($(
-        $section:ident.$name:ident: $($live:ident)? $allowed:literal $(as $form:ident)? $(via $read:expr)? $(, if $valid:expr)?;
+        $section:ident.$name:ident $(with $get:ident $set:ident)?:
+        $($live:ident)? $allowed:literal $(as $form:ident)? $(via $read:expr)? $(, if $valid:expr)?;
         $about:literal
     )*) => {
         /// Every setting, in the order of the sample file.
@@ -157,16 +159,21 @@ macro_rules! keys {
             about: $about,
             set: |config, raw| {
                 let Some(value) = keys!(@read raw $($form)? $(, $read)?) else { return false };
-                $(if !check(&value, &config.$section.$name, $valid) {
+                let _place = &keys!(@get config.$section.$name $($get)?);
+                $(if !check(&value, _place, $valid) {
                     return false;
                 })?
-                config.$section.$name = value;
+                keys!(@set config.$section.$name $($set)? = value);
                 true
             },
-            get: |config| keys!(@write config.$section.$name, $($form)?),
-            take: keys!(@take $section.$name $($live)?),
+            get: |config| keys!(@write keys!(@get config.$section.$name $($get)?), $($form)?),
+            take: keys!(@take $section.$name $($live)? $(, $get $set)?),
         },)*];
     };
+    (@get $config:ident.$section:ident.$name:ident) => { $config.$section.$name };
+    (@get $config:ident.$section:ident.$name:ident $get:ident) => { $config.$section.$get() };
+    (@set $config:ident.$section:ident.$name:ident = $value:ident) => { $config.$section.$name = $value };
+    (@set $config:ident.$section:ident.$name:ident $set:ident = $value:ident) => { $config.$section.$set($value) };
     (@read $raw:ident) => { Setting::read($raw) };
     (@read $raw:ident $form:ident) => { $form::read($raw) };
     (@read $raw:ident, $read:expr) => { ($read)($raw) };
@@ -175,6 +182,9 @@ macro_rules! keys {
     (@take $section:ident.$name:ident) => { None };
     (@take $section:ident.$name:ident live) => {
         Some(|config, new| config.$section.$name.clone_from(&new.$section.$name))
+    };
+    (@take $section:ident.$name:ident live, $get:ident $set:ident) => {
+        Some(|config, new| config.$section.$set(new.$section.$get()))
     };
 }
 
@@ -345,7 +355,8 @@ If set, it also limits a request that runs in chunks. See docs/operations/large-
     "Connections per address. Raise it behind a proxy."
     gateway.keep_alive: "a duration from 1s to 1h, for example \"60s\"", if |time| KEEP_ALIVES.contains(time);
     "Idle connection timeout. A proxy's own must be shorter."
-    gateway.rate_per_second: live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
+    gateway.rate_per_second with client_rate set_client_rate:
+        live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATES.contains(rate);
     "Requests per second per client, identified by key or else by address. Further ones get 429. See
 docs/operations/overload.md#rate-limits."
@@ -354,7 +365,8 @@ docs/operations/overload.md#rate-limits."
     gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
         if |bytes| *bytes == 0 || BYTES_PER_SECOND.contains(bytes);
     "Body bytes per second per client."
-    gateway.model_rate_per_second: live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
+    gateway.model_rate_per_second with model_rate set_model_rate:
+        live "0 or a number from 0.001 to 1000000; 0 is unlimited" as AsRate,
         if |rate| *rate == 0.0 || RATES.contains(rate);
     "Inferences per second per model, for all clients of this gateway together."
     gateway.cluster_limits: live "true or false";

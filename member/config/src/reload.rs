@@ -119,7 +119,7 @@ mod tests {
         let old = Config::default();
         assert_eq!(changed_keys(&old, &old.clone()), ChangedKeys::default());
         let mut new = old.clone();
-        new.gateway.rate_per_second = 5.0;
+        new.gateway.rate_per_second = 5;
         new.log.level = "debug".to_owned();
         new.gateway.http = ([127, 0, 0, 1], 1).into();
         let changed = changed_keys(&old, &new);

@@ -152,7 +152,7 @@ mod tests {
     async fn what_can_change_is_in_force_and_the_rest_waits_for_a_restart() {
         let mut machine = Machine::start("[gateway]\nrate_per_second = 5\n");
         let now = machine.reads("[gateway]\nrate_per_second = 7\nhttp = \"127.0.0.1:1\"\n").await;
-        assert_eq!(now.gateway.rate_per_second, 7.0);
+        assert_eq!(now.gateway.rate_per_second, 7);
         assert_eq!(now.gateway.http, Config::default().gateway.http);
     }
 
@@ -170,6 +170,6 @@ mod tests {
         fs::write(&machine.file, "[gateway]\nrate_per_second = \"many\"\nburst = 3\n").expect("writable");
         machine.orders.send_modify(|count| *count += 1);
         let now = machine.reads("[gateway]\nrate_per_second = 6\n").await;
-        assert_eq!((now.gateway.rate_per_second, now.gateway.burst), (6.0, Config::default().gateway.burst));
+        assert_eq!((now.gateway.rate_per_second, now.gateway.burst), (6, Config::default().gateway.burst));
     }
 }

@@ -294,7 +294,7 @@ impl Limits {
         Self {
             client: reuse_or_new(
                 Limit::Client,
-                config.rate_per_second,
+                config.client_rate(),
                 NonZeroU32::new(config.burst),
                 previous.and_then(|limits| limits.client.as_ref()),
             ),
@@ -306,7 +306,7 @@ impl Limits {
             ),
             model: reuse_or_new(
                 Limit::Model,
-                config.model_rate_per_second,
+                config.model_rate(),
                 None,
                 previous.and_then(|limits| limits.model.as_ref()),
             ),

@@ -93,7 +93,7 @@ async fn models_are_changed_only_by_those_who_may() {
 
 #[tokio::test]
 async fn over_its_quota_a_client_is_told_when_to_come_again() {
-    let gate = Gate::paused(GatewayConfig { rate_per_second: 1.0, burst: 2, ..config() });
+    let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 2, ..config() });
     let client = Client::of(&gate).await;
     let mut statuses = Vec::new();
     for _ in 0..6 {

@@ -62,7 +62,7 @@ impl Auth {
             has_passphrase: self.has_passphrase(caller),
             is_ca_locked: false,
             own,
-            default_quota: (config.rate_per_second > 0.0).then_some((config.rate_per_second, config.burst)),
+            default_quota: (config.client_rate() > 0.0).then_some((config.client_rate(), config.burst)),
             now: seconds(self.clock.now()),
         }
     }

@@ -51,7 +51,7 @@ impl RateLimits {
         let config = self.config.get();
         // Settings are only compared. The bits of a fractional rate exceed every whole rate that can be set.
         let encode = |rate: f64| if rate.fract() == 0.0 { rate as u32 } else { (rate as f32).to_bits() };
-        let [client, model] = [config.rate_per_second, config.model_rate_per_second].map(encode);
+        let [client, model] = [config.client_rate(), config.model_rate()].map(encode);
         [client, config.burst, config.bytes_per_second, model]
     }
 
@@ -87,10 +87,10 @@ mod tests {
     fn gateway(now: Instant) -> Arc<Shared> {
         let shared = Shared::new(GatewayConfig {
             cluster_limits: true,
-            rate_per_second: 1.0,
+            rate_per_second: 1,
             burst: 5,
             bytes_per_second: 1024,
-            model_rate_per_second: 1.0,
+            model_rate_per_second: 1,
             ..GatewayConfig::default()
         });
         shared.auth.set_keys(vec![key()]);
@@ -142,8 +142,10 @@ mod tests {
 
     #[test]
     fn whole_rates_are_reported_as_they_are_and_fractional_ones_differ_from_all_others() {
-        let settings = |rate_per_second: f64| {
-            Shared::new(GatewayConfig { rate_per_second, ..GatewayConfig::default() }).limits.limit_settings()
+        let settings = |rate: f64| {
+            let mut config = GatewayConfig::default();
+            config.set_client_rate(rate);
+            Shared::new(config).limits.limit_settings()
         };
         assert_eq!(settings(900.0), [900, 100, 0, 0]);
         let fractional = [0.001, 0.5, 1.5].map(|rate| settings(rate)[0]);

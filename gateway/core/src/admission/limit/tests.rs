@@ -310,7 +310,7 @@ fn a_limit_of_its_own_takes_the_place_of_everybodys() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_that_stay_the_same_keep_their_counts() {
-    let config = GatewayConfig { rate_per_second: 1.0, burst: 2, ..GatewayConfig::default() };
+    let config = GatewayConfig { rate_per_second: 1, burst: 2, ..GatewayConfig::default() };
     let used = |limits: &Limits| {
         let key = |_: &str, _: &dyn Fn(ClientKey) -> bool| ClientKey::OtherModels;
         let charge =
@@ -319,7 +319,7 @@ async fn limits_that_stay_the_same_keep_their_counts() {
     };
     let first = Limits::new(&config, None);
     assert_eq!(used(&first), 0);
-    let same = Limits::new(&GatewayConfig { model_rate_per_second: 9.0, ..config.clone() }, Some(&first));
+    let same = Limits::new(&GatewayConfig { model_rate_per_second: 9, ..config.clone() }, Some(&first));
     assert_eq!(used(&same), 2, "what was used up stays used up");
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(used(&same), 1, "a second refills one request");
