@@ -16,7 +16,7 @@ def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), ["add", "color", "embed"], settings) as cluster:
         scripted_gguf(cluster.models / "talk.gguf", says=("Bearings", " wear", "."))
         press, weld = cluster.add("press"), cluster.add("weld")
-        press.key = weld.key = client_key(press)
+        press.api_key = weld.api_key = client_key(press)
         for member in (press, weld):
             member.wait_for_models(["add", "color", "embed", "talk"])
         yield cluster
@@ -31,4 +31,4 @@ def proxy(request, cluster):
 @pytest.fixture
 def gateway(cluster, proxy):
     """The proxy's endpoint under the path prefix. All tests together stay within this key's burst."""
-    return proxy.endpoint(cluster.founder.key)
+    return proxy.endpoint(cluster.founder.api_key)

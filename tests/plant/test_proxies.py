@@ -134,7 +134,7 @@ def test_grpc_passes_with_large_messages_streams_and_errors(gateway):
 
 def test_the_standby_serves_while_the_first_gateway_is_down(cluster, proxy):
     with Proxy(cluster.home, proxy.kind, f"127.0.0.1:{free_port()}", cluster["weld"].http) as other:
-        gateway = other.endpoint(cluster.founder.key)
+        gateway = other.endpoint(cluster.founder.api_key)
         with client_of(gateway) as client:
             assert client.post("/v2/models/add/generate", json=ADD).status_code == 200
         assert grpc_sum(gateway) == 3
@@ -142,7 +142,7 @@ def test_the_standby_serves_while_the_first_gateway_is_down(cluster, proxy):
 
 def test_haproxy_leaves_a_gateway_that_is_not_ready(cluster):
     with mock_gateway(is_ready=False) as first, Proxy(cluster.home, "haproxy", first, cluster["weld"].http) as proxy:
-        gateway = proxy.endpoint(cluster.founder.key)
+        gateway = proxy.endpoint(cluster.founder.api_key)
         proxy.wait_until(lambda: all(f"lineside-{kind}/first is DOWN" in proxy.logs() for kind in ("http", "grpc")))
         with client_of(gateway) as client:
             assert client.get("/v2").json()["name"] == "lineside"

@@ -22,7 +22,7 @@ class Modbus(Plc):
         super().__init__(port)
         self.port = port
 
-    def trigger(self, **keys):
+    def trigger(self, **keys):  # type: ignore[override]  # The table of settings, as in `plcs`.
         return modbus_client(self.port) | keys
 
     def write(self, at, *values):

@@ -76,7 +76,7 @@ class Member(Process):
         self.address: dict[str, Any] = {}
         self.http = ""
         # The API key of `fetch` and `post`, where keys are required.
-        self.key = ""
+        self.api_key = ""
 
     def command_line(self) -> list[str | Path]:
         return [self.binary, *self.arguments, *(["--join", self.join_token] if self.join_token else [])]
@@ -116,7 +116,7 @@ class Member(Process):
         return json.loads(done.stdout)
 
     def with_key(self, headers: Mapping[str, str] | None) -> dict[str, str]:
-        return {**({"X-Api-Key": self.key} if self.key else {}), **(headers or {})}
+        return {**({"X-Api-Key": self.api_key} if self.api_key else {}), **(headers or {})}
 
     def fetch(self, path: str, body: Any = None, headers: Mapping[str, str] | None = None, **options: Any) -> Response | None:
         return fetch(self.http, path, body, headers=self.with_key(headers), **options)

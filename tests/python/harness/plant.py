@@ -83,6 +83,6 @@ def endpoint_of(founder: Member) -> Iterator[Endpoint]:
     if not IS_PLANT:
         yield Endpoint(founder.http)
         return
-    founder.key = client_key(founder)
+    founder.api_key = client_key(founder)
     with Proxy(founder.data_dir.parent, "nginx", founder.http) as proxy:
         yield proxy.endpoint(client_key(founder))
