@@ -95,12 +95,12 @@ export class Cluster {
 
   /**
    * Starts a member, or starts it again where it was. On a terminal of its own it greets as it greets people.
-   * @param {string} name @param {string[]} [join] @param {boolean} [onTerminal]
+   * @param {string} name @param {string[]} [role] @param {boolean} [onTerminal]
    */
-  async start(name, join = ["up"], onTerminal = false) {
+  async start(name, role = ["up"], onTerminal = false) {
     const ports = this.members.get(name)?.ports ?? ["--listen", await reservedAddress(), "--http", await reservedAddress()];
     const data = `${this.home}/${name}`;
-    const command = [BINARY, ...join, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
+    const command = [BINARY, ...role, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
     const env = { ...process.env, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
     if (IS_PLANT) env.LINESIDE_CONFIG = join(process.env.PLANT, "lineside.toml");
     const [program, ...args] = onTerminal ? ["script", "-qefc", command.join(" "), `${data}.terminal`] : command;
