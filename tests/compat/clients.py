@@ -3,6 +3,7 @@
 import os
 import ssl
 
+import gevent.ssl
 from websockets.sync.client import connect
 
 
@@ -16,7 +17,8 @@ def triton_client(module, endpoint, **options):
     elif "aio" in module.__name__:
         options["ssl_context"] = ssl.create_default_context()
     else:
-        options["ssl_context_factory"] = lambda: ssl.create_default_context()
+        # Python's own TLS sockets block gevent, so `async_infer` would send one request at a time.
+        options["ssl_context_factory"] = lambda: gevent.ssl.create_default_context()
     client = module.InferenceServerClient(url, ssl=True, **options)
     client.register_plugin(lambda request: request.headers.update(endpoint.headers))
     return client
