@@ -17,8 +17,10 @@ def triton_client(module, endpoint, **options):
     elif "aio" in module.__name__:
         options["ssl_context"] = ssl.create_default_context()
     else:
-        # Python's own TLS sockets block gevent, so `async_infer` would send one request at a time.
-        options["ssl_context_factory"] = lambda: gevent.ssl.create_default_context()
+        # The default context's sockets block gevent, so `async_infer` would send one request at a time.
+        context = gevent.ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_default_certs()
+        options["ssl_context_factory"] = lambda: context
     client = module.InferenceServerClient(url, ssl=True, **options)
     client.register_plugin(lambda request: request.headers.update(endpoint.headers))
     return client
