@@ -50,9 +50,8 @@ def cluster(home: Path, cores: list[int], models: Path, binary: Path) -> Iterato
     """A gateway with default settings, and a node on each of these cores."""
     home.mkdir()
     with ExitStack() as stack:
-        # It founds the cluster. Its own node has no models.
-        (home / "none").mkdir()
-        gateway = Member(home, "gateway", models=home / "none", binary=binary)
+        # With `up` it would copy the model, and run it on every core.
+        gateway = Member(home, "gateway", role="gateway", binary=binary)
         stack.enter_context(gateway)
         for core in cores:
             node = PinnedNode(home, core, models, binary)
