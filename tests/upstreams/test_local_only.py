@@ -109,7 +109,8 @@ def test_a_later_turn_inherits_the_mark(edge, tap, mark):
         return response.json()
 
     def turns(response):
-        return [{"previous_response_id": response["id"]}, {"input": [{"id": response["output"][0]["id"]}, {"role": "user", "content": "a"}]}]
+        items = [{"id": response["output"][0]["id"]}, {"role": "user", "content": "a"}]
+        return [{"previous_response_id": response["id"]}, {"input": items}]
 
     # The edge answers the first two turns, of which only the first has the mark. The third is for the upstream's model.
     ask = {"input": "a", "max_output_tokens": 1}
