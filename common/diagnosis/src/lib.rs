@@ -81,6 +81,8 @@ pub mod subject {
     pub const STATIONS: &str = "stations";
     /// Inspection records or their images are lost.
     pub const RECORDS: &str = "records";
+    /// A backup failed, or is overdue.
+    pub const BACKUP: &str = "backup";
     /// The share of NOK (not OK) verdicts has jumped, or a busy station is silent.
     pub const QUALITY: &str = "quality";
     /// A file with a password, a key or certificates is empty.

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::UNIX_EPOCH,
 };
@@ -27,6 +27,8 @@ pub struct LocalMember {
     loaded: OnceLock<u64>,
     /// Whether the gossip thread takes turns.
     gossips: AtomicBool,
+    /// When the newest complete backup began, in seconds since 1970; 0 without one.
+    backup_time: AtomicU64,
 }
 
 /// What a member says of itself before its first socket is open. `authority` says whether its key is here.
@@ -59,6 +61,7 @@ impl LocalMember {
             state: ArcSwap::from_pointee(state),
             loaded: OnceLock::new(),
             gossips: AtomicBool::new(true),
+            backup_time: AtomicU64::new(0),
         })
     }
 
@@ -114,6 +117,16 @@ impl LocalMember {
     /// Notes that it did, or not.
     pub fn set_gossips(&self, gossips: bool) {
         self.gossips.store(gossips, Ordering::Relaxed);
+    }
+
+    /// When this member's newest complete backup began, in seconds since 1970.
+    pub fn backup_time(&self) -> Option<u64> {
+        Some(self.backup_time.load(Ordering::Relaxed)).filter(|time| *time > 0)
+    }
+
+    /// Sets [`Self::backup_time`].
+    pub fn set_backup_time(&self, time: Option<u64>) {
+        self.backup_time.store(time.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// This member, while whoever has heard this of its state may not know yet what became of its models.

@@ -10,7 +10,9 @@ mod directory;
 mod entries;
 mod gateways;
 mod metrics;
+mod owners;
 mod recorder;
 
 pub use directory::{Directory, serve};
+pub use owners::add_owner;
 pub use recorder::Recorder;
