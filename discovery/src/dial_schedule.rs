@@ -340,6 +340,7 @@ impl DialSchedule {
         candidate.attempts = candidate.attempts.saturating_add(1);
         candidate.failures = candidate.failures.saturating_add(1);
         let outcome = classify(dial, response, own, candidate.failures);
+        let is_remembered = candidate.remembered;
         match (outcome, response) {
             (DialOutcome::Reached, DialResponse::Member(node)) => {
                 (candidate.failures, candidate.reached) = (0, Some(node));
@@ -352,8 +353,17 @@ impl DialSchedule {
             }
             (DialOutcome::Reached | DialOutcome::Failed(_), _) => {}
         }
+        // Members may have exchanged addresses, as after DHCP forgot its leases. Any of them leads to the cluster.
+        if is_remembered && outcome == DialOutcome::WrongIdentity {
+            self.candidate(dial.address, None, now).remembered = true;
+        }
         self.prune();
         outcome
+    }
+
+    /// Returns whether the dial goes to a configured seed.
+    pub(crate) fn is_seed(&self, dial: Dial) -> bool {
+        self.candidates.get(&dial).is_some_and(|candidate| candidate.seed)
     }
 
     /// Postpones further dials of a member that was just reached, which gives it time to become active.

@@ -91,6 +91,7 @@ impl Opened {
         let (view_tx, view) = watch::channel(first_view);
         let (packets, packets_rx) = mpsc::channel(PACKETS_MAX);
         let (greetings, greetings_rx) = mpsc::channel(GREETINGS_MAX);
+        let (down, down_rx) = mpsc::channel(1);
         let (own_tx, own_rx) = watch::channel(own.clone());
         let (leave, leave_rx) = watch::channel(false);
         let (exit_guard, exited) = watch::channel(());
@@ -98,6 +99,7 @@ impl Opened {
         let inputs = driver::InputChannels {
             packets: packets_rx,
             greetings: greetings_rx,
+            down: down_rx,
             own: own_rx,
             leave: leave_rx,
         };
@@ -113,7 +115,7 @@ impl Opened {
         };
         driver::spawn(parts, inputs, exit_guard).map_err(DiscoveryError::Thread)?;
         let started = Instant::now();
-        let handle = Handle { view, packets, greetings, own: own_tx, leave, exited, shared, started };
+        let handle = Handle { view, packets, greetings, down, own: own_tx, leave, exited, shared, started };
         Ok(Discovery(Arc::new(handle)))
     }
 }
@@ -127,6 +129,7 @@ struct Handle {
     view: watch::Receiver<Arc<ClusterView>>,
     packets: mpsc::Sender<(NodeId, Bytes)>,
     greetings: mpsc::Sender<MemberState>,
+    down: mpsc::Sender<Vec<MemberState>>,
     own: watch::Sender<MemberState>,
     leave: watch::Sender<bool>,
     exited: watch::Receiver<()>,
@@ -175,6 +178,11 @@ impl Discovery {
         if self.0.greetings.try_send(state).is_err() {
             self.0.shared.count_dropped();
         }
+    }
+
+    /// Lists as down those of a peer's down members that are unknown here. Gossip tells a newcomer only of live ones.
+    pub async fn learn_down(&self, members: Vec<MemberState>) {
+        let _exited = self.0.down.send(members).await;
     }
 
     /// Sets this member's state. Only the latest value is used, and its node id and epoch are ignored.

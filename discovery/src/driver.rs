@@ -44,6 +44,7 @@ const NO_PEERS_WARNING_DELAY: Duration = Duration::from_secs(30);
 pub(crate) struct InputChannels {
     pub(crate) packets: mpsc::Receiver<(NodeId, Bytes)>,
     pub(crate) greetings: mpsc::Receiver<MemberState>,
+    pub(crate) down: mpsc::Receiver<Vec<MemberState>>,
     pub(crate) own: watch::Receiver<MemberState>,
     pub(crate) leave: watch::Receiver<bool>,
 }
@@ -67,6 +68,8 @@ enum Event {
     Packet { from: NodeId, bytes: Bytes },
     /// A peer connected and sent its state.
     Greeting(MemberState),
+    /// A peer lists these members as down.
+    Down(Vec<MemberState>),
     /// Our own state changed.
     OwnState(MemberState),
     /// A background task completed.
@@ -132,7 +135,7 @@ impl Driver {
         let DriverParts { config, own, epoch, member_file, carrier, view, shared, mut rng } = parts;
         let now = Instant::now();
         let mut schedule = DialSchedule::new(own.node, own.address, StdRng::from_rng(&mut rng));
-        schedule.set_remembered(member_file.addresses(), now);
+        schedule.set_remembered(member_file.addresses_from(own.address), now);
         schedule.add_seeds(&config.seeds, now);
         let mdns = config.mdns.map(|mdns| Mdns::start(mdns, config.cluster, &own));
         let warn_no_peers_at = mdns.is_some().then_some(now + NO_PEERS_WARNING_DELAY);
@@ -219,6 +222,7 @@ impl Driver {
             }
             Some(result) = self.tasks.next() => Event::Task(result),
             Some(state) = inputs.greetings.recv() => Event::Greeting(state),
+            Some(members) = inputs.down.recv() => Event::Down(members),
             event = mdns_event => Event::Mdns(event),
             Some((from, bytes)) = inputs.packets.recv() => Event::Packet { from, bytes },
             () = sleep_until(wake) => Event::Wake,

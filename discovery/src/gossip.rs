@@ -85,7 +85,7 @@ pub(crate) enum Output {
     View(Arc<ClusterView>),
     /// A peer went down or left.
     MemberGone(NodeId),
-    /// A member of the previous run did not return in time.
+    /// A member of the previous run did not return in time, or a peer lists an unknown one as down.
     MemberMissing { node: NodeId, name: String },
     /// Peers force new epochs faster than the limit. Two processes may share our node id.
     EpochConflict,

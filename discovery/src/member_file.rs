@@ -6,6 +6,7 @@
 //! lineside members 2
 //! <node id> 10.0.0.7:7443 node press     was active or down: dialled, and marked down if it does not return
 //! <node id> 10.0.0.8:7443 left           left gracefully, or never sent its state: only dialled
+//! 0000…0000 10.0.0.9:7443 left           this member, when it last had a peer
 //! ```
 
 use std::{
@@ -37,6 +38,9 @@ const HEADER_V1: &str = "lineside members 1";
 
 /// The marker that replaces the role and name of a member that is not expected to return.
 const LEFT: &str = "left";
+
+/// Stands for this member. Earlier releases take its line for a member that left.
+const OWN: NodeId = NodeId::from_bytes([0; 16]);
 
 /// Maximum length of a stored name. Users choose the names, so this bounds the file.
 const NAME_CHARACTERS_MAX: usize = 64;
@@ -110,7 +114,15 @@ impl MemberFile {
 
     /// Returns each member's last known address.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        self.current.iter().map(|(node, entry)| (*node, entry.address))
+        self.current.iter().filter(|(node, _)| **node != OWN).map(|(node, entry)| (*node, entry.address))
+    }
+
+    /// As [`Self::addresses`], for a member that starts at `own`. A peer whose address that was is expected at this
+    /// member's former one: two that have exchanged theirs know no other.
+    pub(crate) fn addresses_from(&self, own: SocketAddr) -> impl Iterator<Item = (NodeId, SocketAddr)> {
+        let own = canonical(own);
+        let former = self.current.get(&OWN).map_or(own, |entry| entry.address);
+        self.addresses().map(move |(node, address)| (node, if address == own { former } else { address }))
     }
 
     /// Returns the members that are expected to return, as states with only an id, role, address and name.
@@ -125,11 +137,16 @@ impl MemberFile {
     /// Updates the list from a view. A view without peers does not clear it.
     pub(crate) fn update(&mut self, view: &ClusterView) {
         self.unseen.retain(|node, _| !view.members.contains_key(node));
+        // Without a peer, the former address is still needed. It is in no view, so it stays among the unseen.
+        let has_peer = view.active().any(|member| member.node != view.own);
+        if let Some(own) = view.members.get(&view.own).filter(|own| has_peer && is_dialable(own.address)) {
+            self.unseen.insert(OWN, Entry { address: canonical(own.address), expected: None });
+        }
         let others = view.members.values().filter(|member| member.node != view.own);
         let seen = others.map(|member| (member.node, self.entry_for(member)));
         let unseen = self.unseen.iter().map(|(node, entry)| (*node, entry.clone()));
         let seen: Members = seen.chain(unseen).take(MEMBERS_MAX).collect();
-        if !seen.is_empty() {
+        if seen.keys().any(|node| *node != OWN) {
             self.current = seen;
         }
     }
@@ -287,6 +304,22 @@ mod tests {
         assert_eq!(MemberFile::open(directory.path()).addresses().count(), 1);
         save(&mut member_file, true, soon);
         assert_eq!(MemberFile::open(directory.path()).addresses().count(), 2);
+    }
+
+    #[test]
+    fn a_peer_whose_address_this_member_has_is_expected_at_the_former_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let now = Instant::now();
+        let mut together = ClusterView::clone(&view([2], now));
+        together.members.values_mut().for_each(|member| Arc::make_mut(member).standing = Standing::Alive);
+        let mut member_file = MemberFile::open(directory.path());
+        member_file.update(&together);
+        save(&mut member_file, true, now);
+
+        let [first, second] = [1, 2].map(|n| state_of(n, 1).address);
+        let next = MemberFile::open(directory.path());
+        assert_eq!(next.addresses_from(first).collect::<Vec<_>>(), [(node(2), second)]);
+        assert_eq!(next.addresses_from(second).collect::<Vec<_>>(), [(node(2), first)]);
     }
 
     #[test]

@@ -339,20 +339,29 @@ async fn what_the_thread_has_no_time_for_is_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn who_is_no_member_or_somebody_else_is_counted_and_left_alone() {
+async fn who_is_no_member_or_somebody_else_is_counted() {
     let fixture = TestCluster::new();
     fixture.listen_without_being_a_member(8);
     fixture.listen_in_place_of(9, 7);
     fixture.write(1, "members", &format!("lineside members 1\n{} {}\n", node(9), address(9)));
     let member = fixture.start(1, Start { seeds: &[8], ..Start::default() });
     let counters = member
-        .counts("both were dialled", |counters| {
-            (counters.dials_no_member, counters.dials_wrong_identity) == (1, 1)
+        .counts("both were dialled, and the other member once more", |counters| {
+            (counters.dials_no_member, counters.dials_wrong_identity) == (1, 1) && counters.dials_good > 0
         })
         .await;
-    assert_eq!(counters.dials_good, 0);
     assert!(counters.last_turn.is_some());
-    assert_eq!(member.discovery.view().borrow().members.len(), 1);
+    assert!(!member.discovery.view().borrow().members.contains_key(&node(9)));
+}
+
+#[tokio::test]
+async fn a_peers_down_member_is_listed_until_it_returns() {
+    let fixture = TestCluster::new();
+    let first = fixture.start(1, BY_FIRST);
+    first.discovery.learn_down(vec![state(2, 7)]).await;
+    first.sees_standing(2, Standing::Down).await;
+    let _second = fixture.start(2, BY_FIRST);
+    first.sees_standing(2, Standing::Alive).await;
 }
 
 #[tokio::test]

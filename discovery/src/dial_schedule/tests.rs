@@ -191,6 +191,17 @@ fn where_somebody_else_was_nobody_is_looked_for_for_a_while() {
 }
 
 #[test]
+fn any_member_is_accepted_where_a_remembered_one_was() {
+    let mut cluster = TestSchedule::new();
+    cluster.schedule.set_remembered([(node(2), address(2))], cluster.now);
+    let dial = cluster.dial().unwrap();
+    assert_eq!(cluster.end(dial, DialResponse::Rejected), DialOutcome::WrongIdentity);
+    let any = Dial { address: address(2), expect: None };
+    assert_eq!(cluster.dials(), [any]);
+    assert_eq!(cluster.end(any, DialResponse::Member(node(3))), DialOutcome::Reached);
+}
+
+#[test]
 fn a_peer_that_is_no_member_is_left_alone_for_a_while() {
     let mut cluster = TestSchedule::new();
     cluster.schedule.add_seeds(&[address(2)], cluster.now);

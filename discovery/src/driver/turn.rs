@@ -43,6 +43,10 @@ impl Driver {
                 Input::Packet { from, bytes }
             }
             Event::Greeting(state) => Input::Greeting(Box::new(state)),
+            Event::Down(members) => {
+                self.gossip.learn_down(members, now);
+                Input::Wake
+            }
             Event::OwnState(state) => {
                 self.schedule.set_own_address(state.address);
                 if let Some(mdns) = &mut self.mdns {
@@ -91,7 +95,7 @@ impl Driver {
             Err(GreetError::Failed(_)) => DialResponse::Unreachable,
         };
         let reason = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        let address = dial.address;
+        let (address, is_seed) = (dial.address, self.schedule.is_seed(dial));
         match self.schedule.finish_dial(dial, response, now) {
             DialOutcome::Reached => {
                 self.counters.dials_good += 1;
@@ -107,7 +111,7 @@ impl Driver {
             DialOutcome::OwnAddress => tracing::debug!(%address, "a seed is this member itself"),
             DialOutcome::WrongIdentity => {
                 self.counters.dials_wrong_identity += 1;
-                if dial.expect.is_none() {
+                if is_seed {
                     tracing::warn!(%address, reason, "the host at a seed's address is not a member of this cluster");
                 } else {
                     tracing::debug!(%address, reason, "the peer at an address has an unexpected identity");
@@ -115,13 +119,13 @@ impl Driver {
             }
             DialOutcome::NoMember => {
                 self.counters.dials_no_member += 1;
-                if dial.expect.is_none() {
+                if is_seed {
                     tracing::warn!(%address, "the peer at a seed address is a client, not a member");
                 }
             }
             DialOutcome::Failed(times) => {
                 self.counters.dials_failed += 1;
-                if dial.expect.is_none() && times == SEED_FAILURES_TO_WARN {
+                if is_seed && times == SEED_FAILURES_TO_WARN {
                     tracing::warn!(%address, %reason, "a seed cannot be reached; retrying");
                 } else {
                     tracing::debug!(%address, %reason, times, "dial failed");
@@ -228,7 +232,7 @@ impl Driver {
                 }
                 Output::MemberMissing { node, name } => tracing::warn!(
                     %node, name,
-                    "a member of the previous run did not return; marking it down"
+                    "a member that was known earlier is missing; marking it down"
                 ),
                 Output::CheckDuplicate(address) => self.schedule.check_duplicates(&[address], now),
                 Output::EpochConflict => tracing::error!(

@@ -7,11 +7,15 @@
 use std::time::Duration;
 
 use foca::{Incarnation, Member, State};
-use lineside_wire::MemberState;
+use lineside_wire::{MemberState, Standing};
 use tokio::time::Instant;
 
 use super::{Gossip, Output};
-use crate::{MEMBERS_MAX, identity::Identity, view::SwimState};
+use crate::{
+    MEMBERS_MAX,
+    identity::{Identity, is_dialable},
+    view::SwimState,
+};
 
 /// Time for the previous run's members to return. It covers four dials of each, and a machine that boots a little
 /// later.
@@ -32,6 +36,25 @@ impl Gossip {
         }
     }
 
+    /// Adds the members that a peer lists as down. They are marked at once, or together with those of the previous run.
+    pub(crate) fn learn_down(&mut self, members: Vec<MemberState>, now: Instant) {
+        let members = members.into_iter().filter(|state| is_dialable(state.address)).take(MEMBERS_MAX);
+        // Only what `status` needs: the rest is the peer's hearsay, on which nothing here should act.
+        let outline = |MemberState { node, role, address, name, models, .. }: MemberState| MemberState {
+            name,
+            models,
+            ..MemberState::new(node, role, address)
+        };
+        let mut members: Vec<_> = members.map(outline).collect();
+        let mut until = now;
+        // The member file has no models, so its entries go last.
+        if let Some(expected) = self.expected.take() {
+            until = expected.until;
+            members.extend(expected.members);
+        }
+        self.expected = Some(ExpectedMembers { until, members });
+    }
+
     /// Lists the expected members that are still unknown as down, once the timeout has expired.
     pub(super) fn mark_missing(&mut self, now: Instant) {
         let Some(ExpectedMembers { members, .. }) = self.expected.take_if(|expected| expected.until <= now)
@@ -39,8 +62,14 @@ impl Gossip {
             return;
         };
         for state in members {
-            let is_known = self.roster.get(state.node).is_some();
-            if is_known || self.swim.iter_membership_state().len() >= MEMBERS_MAX - 1 {
+            if let Some(known) = self.roster.get(state.node) {
+                // Gossip about a recent failure has no name and no models.
+                if known.standing == Standing::Down && known.state.is_none() {
+                    self.change = self.change.max(self.roster.set_state(state, None, now));
+                }
+                continue;
+            }
+            if self.swim.iter_membership_state().len() >= MEMBERS_MAX - 1 {
                 continue;
             }
             let identity =

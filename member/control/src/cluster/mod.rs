@@ -7,6 +7,7 @@ pub mod brokers;
 pub mod clock_check;
 pub mod clock_skew;
 pub(crate) mod disagreement;
+pub mod down_members;
 pub mod fan_out;
 pub(crate) mod initial_sync;
 pub mod isolated_models;
