@@ -48,6 +48,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
+    (MEMBER_HOLDINGS, EVERYBODY),
     // Beside admins only the member itself, by a command on its own machine: checked where it is served.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
@@ -72,6 +73,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (STATIONS_CAMERA, &[Admin]),
     (RECORDS_FORWARD, &[Node, Gateway]),
     (RECORDS_QUERY, &[Node, Gateway, Admin]),
+    (RECORDS_KEEPERS, &[Node, Gateway]),
+    (RECORDS_ACCEPT_LOSS, &[Node, Gateway, Admin]),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.
@@ -108,6 +111,15 @@ pub const RECORDS_FORWARD: &str = "records.forward";
 
 /// Searches, reads or corrects the inspection records of the whole cluster.
 pub const RECORDS_QUERY: &str = "records.query";
+
+/// Exchanges the list of the members that keep records.
+pub const RECORDS_KEEPERS: &str = "records.keepers";
+
+/// Gives up the records of a member that is away.
+pub const RECORDS_ACCEPT_LOSS: &str = "records.accept_loss";
+
+/// Returns what only the member that gets it has: stations, jobs, records and files.
+pub const MEMBER_HOLDINGS: &str = "member.holdings";
 
 /// Creates a single-use code for the web UI of the member that gets it.
 pub const LOGIN_CREATE: &str = "login.create";

@@ -55,8 +55,8 @@ export function machineState(row) {
   if (member?.cordoned) return { level: "idle", word: "cordoned" };
   if (ejected) return { level: "warn", word: "ejected" };
   if (member?.problems && Object.keys(member.problems).length > 0) return { level: "warn", word: "failing" };
-  // One about a model marks that model instead.
-  if (member?.diagnostics?.some((one) => !one.model)) return { level: "warn", word: "attention" };
+  // One about a model marks that model instead, and missing records are another machine's.
+  if (member?.diagnostics?.some((one) => !one.model && one.about !== "missing_records")) return { level: "warn", word: "attention" };
   return { level: "good", word: "works" };
 }
 
@@ -175,6 +175,7 @@ export function heading(diagnostic, t) {
   if (model && about === "versions") return t.versionsDiffer(model);
   if (model && about === "loading") return `${model}: ${t.loading}`;
   if (about === "upstreams" || about === "budgets") return t.upstreamTrouble;
+  if (about === "missing_records") return t.recordsMissing;
   if (about === "brokers") return t.brokerTrouble;
   if (about === "webhooks") return t.webhookTrouble;
   const name = model ?? member;

@@ -16,6 +16,7 @@
  *   warning?: string}} PartCounts
  * @typedef {{used: number, total: number}} Space
  * @typedef {{node: string, cores?: number, cpu?: number, memory?: Space, disk?: Space, rate?: number, share?: number}} Usage
+ * @typedef {{node: string, losses: {what: string, remedy: string}[]}} Losses
  * @typedef {{logged_in: boolean, name?: string, id?: string, models: string[],
  *   keys?: {here: boolean, hosts?: {name: string, http?: string}[]}}} Caller
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
@@ -32,7 +33,8 @@
  * @typedef {{at: number, membersAt: number, may: string[], tasks: import("./tasks.js").TaskSpec[],
  *   members: Members | null, models: Model[],
  *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
- *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], caller: Caller | null}} News
+ *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], redundancy: Losses[],
+ *   caller: Caller | null}} News
  */
 
 /** An answer that says why there is none. */
@@ -72,7 +74,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], caller: null };
+  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], redundancy: [], caller: null };
 }
 
 /** How the connection is. */

@@ -72,6 +72,7 @@ function machine(row) {
       ),
     (isHere || member?.authority) &&
       h("p", { class: "small" }, [isHere && t.thisGateway, member?.authority && t.hasAuthority].filter(Boolean).join(", ")),
+    isPresent(row) && lossesOf(node),
     isPresent(row) && member && actions(row, member, isHere),
   );
 }
@@ -81,6 +82,15 @@ function modelsOf(member) {
   const served = new Set(member.models.filter((model) => model.state === "READY").map((model) => model.name));
   const all = new Set(member.models.map((model) => model.name));
   return served.size === all.size ? words.number(all.size) : `${served.size} / ${all.size}`;
+}
+
+/** What `lineside status --redundancy` says of a machine. @param {string} node */
+function lossesOf(node) {
+  const losses = news.redundancy.find((one) => one.node === node)?.losses;
+  if (!losses) return null;
+  if (losses.length === 0) return h("p", { class: "small" }, t.noLosses);
+  const lines = losses.map(({ what, remedy }) => h("li", null, h("strong", null, what), h("br", null), remedy));
+  return h("details", { key: "losses", class: "losses" }, h("summary", null, t.losses(losses.length)), h("ul", { class: "small", lang: "en" }, lines));
 }
 
 /** A member of an earlier release reports none. @param {string} node */

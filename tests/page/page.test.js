@@ -337,6 +337,13 @@ testOutsidePlant("a job is cancelled by an operator, and not without a login", a
   await anonymous.context().close();
 });
 
+test("a machine's card names what only it has, with the remedy", async () => {
+  await go(page, "machines");
+  const losses = page.locator(".machine .losses", { hasText: "the only CA host" });
+  await losses.getByText(/Only on this machine/).click();
+  await losses.getByText(/lineside certs add-host/).waitFor();
+});
+
 test("a cordoned machine takes no work until it is told to", async () => {
   await go(page, "machines");
   const weld = page.locator(".machine", { hasText: "weld" });

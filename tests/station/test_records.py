@@ -4,7 +4,6 @@ import base64
 import contextlib
 import csv
 import io
-import json
 import shutil
 import struct
 import subprocess
@@ -175,23 +174,22 @@ def test_any_gateway_searches_the_cluster_and_names_who_is_missing(models, tmp_p
         assert records.correct(corrected, verdict=None).json() == found[0]
 
 
-def test_a_gateway_that_left_is_named_after_a_restart_until_it_is_revoked(models, tmp_path):
+def test_a_gateway_that_left_is_named_after_a_restart_until_its_loss_is_accepted(models, tmp_path):
     with Line(tmp_path, [EVERY_MODEL], models=models) as line:
         records = Records.with_new_key(line)
-        paint = Member(tmp_path, "paint", models=models, binary=PROGRAM)
+        paint = Member(tmp_path, "paint", models=models, binary=PROGRAM, settings={"LINESIDE__RECORDS__MODELS": "reader"})
         paint.join_token = line.command("token", "create")["token"]
         known = line.data_dir / "state/record-gateways.json"
         with paint:
             line.wait_until(lambda: known.exists() and "paint" in known.read_text())
-            [node] = json.loads(known.read_text())
             paint.stop()
         line.stop()
         line.start()
         records = records.at(line)
         line.wait_until(lambda: records.get("").status == 200)
         assert (records.page()["unreachable"], records.get("/csv").status) == (["paint"], 503)
-        line.command("certs", "revoke", node)
-        line.wait_until(lambda: records.page()["unreachable"] == [])
+        line.command("records", "accept-loss", "paint")
+        assert (records.page()["unreachable"], records.get("/csv").status) == ([], 200)
 
 
 def test_a_push_switches_records_on_and_a_restart_loses_none(models, tmp_path):

@@ -6,13 +6,15 @@ mod wait;
 use std::time::Duration;
 
 use clap::Args;
-use lineside_client::{Client, Standing};
-use lineside_wire::{Empty, MemberRow, ModelState, Role, method};
+use lineside_client::Client;
+use lineside_diagnosis::redundancy::{Loss, LossKind, losses};
+use lineside_wire::{Empty, MemberRow, method};
 
 pub(crate) use self::operator::Operator;
 use super::{
     connect::{ConnectArgs, label, not_answered},
     passphrase::PassphraseArgs,
+    redundancy,
 };
 use crate::{
     config::read_time,
@@ -78,7 +80,9 @@ impl DrainArgs {
                 check_missed("drain", rows, row)?;
             }
             let name = label(rows, row);
+            let machine = redundancy::without(operator.client(), rows, row).await;
             operator.order(&name, row, method::MEMBER_DRAIN).await?;
+            redundancy::warn_of_stop(&format!("without {name}"), &machine.losses);
             if no_wait {
                 format.write(format_args!("{name} is draining\n"), &done(row, &name, "draining"))?;
                 return Ok(Exit::Ok);
@@ -156,39 +160,15 @@ fn check_missed(order: &str, rows: &[MemberRow], row: &MemberRow) -> Result<(), 
     ))
 }
 
-/// What only this member serves. What it does not take work for any more is not missed.
+/// The losses by which requests would fail. A member that `ends` also takes its gateway away.
 fn missed(rows: &[MemberRow], row: &MemberRow, ends: bool) -> Vec<String> {
-    let Some(member) = &row.member else { return Vec::new() };
-    if !row.state.parse().is_ok_and(Standing::is_present) {
-        // Whoever would miss it does already.
-        return Vec::new();
-    }
-    let works = |other: &&MemberRow| {
-        let takes_work = |state: &lineside_wire::MemberState| !state.draining;
-        other.node != row.node
-            && other.state.parse().is_ok_and(Standing::is_present)
-            && other.member.as_ref().is_some_and(takes_work)
+    let name = |loss: Loss| match loss.kind {
+        LossKind::Model => Some(loss.name),
+        LossKind::Gateway if ends => Some("HTTP".to_owned()),
+        // Scripts rely on the exit code, so the others are only named.
+        _ => None,
     };
-    let others = || rows.iter().filter(works).filter_map(|other| other.member.as_ref());
-    let mut missed = Vec::new();
-    if !member.draining && !member.cordoned && member.role == Role::Node {
-        let ready = member.models.iter().filter(|model| model.state == ModelState::Ready);
-        for model in ready {
-            let serves = |other: &lineside_wire::MemberState| {
-                let same =
-                    |own: &&lineside_wire::ModelInfo| own.name == model.name && own.version == model.version;
-                let found = other.models.iter().find(same);
-                !other.cordoned && found.is_some_and(|own| own.state == ModelState::Ready)
-            };
-            if !others().any(serves) {
-                missed.push(format!("{} version {}", model.name, model.version));
-            }
-        }
-    }
-    if ends && member.gateway && !member.draining && !others().any(|other| other.gateway) {
-        missed.push("HTTP".to_owned());
-    }
-    missed
+    losses(rows, row, None, 0).losses.into_iter().filter_map(name).collect()
 }
 
 /// Of `--timeout`, as in the settings.
@@ -212,6 +192,8 @@ async fn give(
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::ModelState;
+
     use super::*;
     use crate::commands::{connect::tests as rows, models::tests::model};
 

@@ -21,6 +21,7 @@ pub(crate) mod models;
 mod passphrase;
 pub(crate) mod ping;
 pub(crate) mod records;
+mod redundancy;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod runtime;

@@ -1,5 +1,6 @@
 //! `lineside records`: lists, shows, corrects and exports inspection records.
 
+mod accept_loss;
 mod dataset;
 mod export;
 pub(super) mod filter;
@@ -63,6 +64,8 @@ enum RecordsCommand {
     /// Export records as CSV, or their images for training
     #[command(after_help = "Exits with 3 if the export is incomplete.")]
     Export(Box<ExportArgs>),
+    /// Give up the records of a lost machine, so that searches are complete again
+    AcceptLoss(accept_loss::AcceptLossArgs),
 }
 
 /// The flags of every command that reads records.
@@ -125,6 +128,7 @@ impl RecordsArgs {
             Some(RecordsCommand::Show(args)) => args.run(),
             Some(RecordsCommand::Correct(args)) => args.run(),
             Some(RecordsCommand::Export(args)) => args.run(),
+            Some(RecordsCommand::AcceptLoss(args)) => args.run(),
             Some(RecordsCommand::List(args)) => args.run(),
             None => self.list.run(),
         }
@@ -147,10 +151,14 @@ async fn list(mut pages: Pages<'_>, format: Format) -> Outcome {
     } else {
         format.write(show::table(&listing.records), &listing)?;
     }
-    if listing.more && format == Format::Table {
-        output::note(format_args!("these are the newest {}: --limit shows more", listing.records.len()));
+    // JSON says both in its fields.
+    if format == Format::Table {
+        if listing.more {
+            output::note(format_args!("these are the newest {}: --limit shows more", listing.records.len()));
+        }
+        pages.warn_of_unreachable();
     }
-    Ok(if pages.warn_of_unreachable() { Exit::Degraded } else { Exit::Ok })
+    Ok(if listing.unreachable.is_empty() { Exit::Ok } else { Exit::Degraded })
 }
 
 impl CorrectArgs {

@@ -3,11 +3,19 @@
 mod keys;
 mod station_count;
 
-use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr, time::UNIX_EPOCH};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    net::SocketAddr,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use clap::Args;
 use lineside_client::{Roster, Standing};
-use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
+use lineside_diagnosis::{
+    ClusterDiagnostic, IntendedReasons,
+    redundancy::{MachineLosses, losses},
+};
 use lineside_wire::{ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, wall_clock};
 use serde::Serialize;
 
@@ -15,7 +23,7 @@ use self::station_count::StationCount;
 use super::{
     connect::{ConnectArgs, label, members},
     members::newest_trust,
-    stations,
+    redundancy, stations,
 };
 use crate::{
     exit::{Exit, Outcome},
@@ -31,6 +39,9 @@ const INTENDED: IntendedReasons = IntendedReasons {
 /// `lineside status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
+    /// Also list what would stop or be lost without each machine
+    #[arg(long)]
+    redundancy: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -40,12 +51,25 @@ pub(crate) struct StatusArgs {
 impl StatusArgs {
     /// Says how the cluster is.
     pub(crate) fn run(self) -> Outcome {
-        let output = self.format.output;
+        let (output, lists_losses) = (self.format.output, self.redundancy);
         self.connect.run(async move |client| {
             let list = members(client).await?;
             let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-            let stations = StationCount::from(stations::for_status(client, &list.members).await);
-            let mut status = Status { stations, ..Status::of(list, now) };
+            let rows = list.members.as_slice();
+            let (stations, holdings) = tokio::join!(
+                Box::pin(stations::for_status(client, rows)),
+                Box::pin(redundancy::holdings(client, rows))
+            );
+            let backup = |row: &MemberRow| {
+                let age_s = now.saturating_sub(holdings.get(&row.node)?.backup_time?);
+                Some(Backup { member: label(rows, row), age_s })
+            };
+            let backups = rows.iter().filter_map(backup).collect();
+            let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+            let machines = present.map(|row| losses(rows, row, holdings.get(&row.node), now)).collect();
+            let redundancy = lists_losses.then_some(machines);
+            let mut status =
+                Status { stations: stations.into(), backups, redundancy, ..Status::of(list, now) };
             status.notes.extend(keys::ending(client.credentials().identity().trust().keys(), now));
             match output {
                 Format::Json => output::json(&status)?,
@@ -81,6 +105,17 @@ struct Status {
     notes: Vec<String>,
     /// The problems and warnings of the cluster, each with its subject, member and model.
     diagnostics: Vec<ClusterDiagnostic>,
+    backups: Vec<Backup>,
+    /// Only with `--redundancy`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redundancy: Option<Vec<MachineLosses>>,
+}
+
+/// A member's newest backup.
+#[derive(Debug, Serialize)]
+struct Backup {
+    member: String,
+    age_s: u64,
 }
 
 impl Status {
@@ -119,6 +154,8 @@ impl Status {
             problems,
             notes,
             diagnostics,
+            backups: Vec::new(),
+            redundancy: None,
         }
     }
 
@@ -145,13 +182,18 @@ impl Status {
             self.stations,
             self.trust,
         );
+        let age = |Backup { member, age_s }: &Backup| {
+            format!("{member}, age {}", output::ago(Duration::from_secs((*age_s).max(1))))
+        };
+        let backups: Vec<_> = self.backups.iter().map(age).collect();
         let problems = self.problems.iter().map(|problem| ("problem", problem));
-        for (kind, line) in problems.chain(self.notes.iter().map(|note| ("note", note))) {
+        let lines = backups.iter().map(|backup| ("backup", backup)).chain(problems);
+        for (kind, line) in lines.chain(self.notes.iter().map(|note| ("note", note))) {
             // Names and reasons come from other machines.
             let line = line.replace(|c: char| c.is_control(), "?");
             writeln!(text, "{kind:<7}  {line}").expect("writing to memory does not fail");
         }
-        text
+        text + &redundancy::text(self.redundancy.as_deref().unwrap_or_default())
     }
 }
 

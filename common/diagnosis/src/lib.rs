@@ -10,6 +10,7 @@
 //! - A certificate's renewal is overdue relative to the longest remaining validity in the cluster.
 
 mod models;
+pub mod redundancy;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -81,6 +82,8 @@ pub mod subject {
     pub const STATIONS: &str = "stations";
     /// Inspection records or their images are lost.
     pub const RECORDS: &str = "records";
+    /// The records of a member that is away are missing from searches.
+    pub const MISSING_RECORDS: &str = "missing_records";
     /// A backup failed, or is overdue.
     pub const BACKUP: &str = "backup";
     /// The share of NOK (not OK) verdicts has jumped, or a busy station is silent.
@@ -160,7 +163,7 @@ pub fn diagnose(
     let rows = list.members.as_slice();
     let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row, list.answered_by)).collect();
     found.extend(trust::problems(rows, now));
-    found.extend(member_reports(rows));
+    found.extend(member_reports(rows, list.answered_by));
     found.extend(trust::clock_skew(rows, list.answered_by));
     found.extend(all_models.iter().filter_map(|model| models::unserved(model, intended)));
     found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models, intended)));
@@ -187,7 +190,7 @@ fn alive(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)>
 }
 
 /// Collects the diagnostics that members report themselves, including those with unknown subjects.
-fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
+fn member_reports(rows: &[MemberRow], answered_by: NodeId) -> Vec<ClusterDiagnostic> {
     let mut found = Vec::new();
     for (row, member) in alive(rows) {
         let named = |about: &str, message: &str| {
@@ -195,8 +198,13 @@ fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
         };
         found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
         for report in member.diagnostics.iter().filter(|report| report.about != subject::CONNECTING) {
-            let diagnostic = if [subject::VERSIONS, subject::STATIONS].contains(&report.about.as_str()) {
-                // The message names the nodes or the station, so the reporting member is irrelevant.
+            // Every member reports what its own searches lack.
+            if report.about == subject::MISSING_RECORDS && row.node != answered_by {
+                continue;
+            }
+            let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS];
+            let diagnostic = if unnamed.contains(&report.about.as_str()) {
+                // The message names the nodes, the station or the keeper, so the reporting member is irrelevant.
                 ClusterDiagnostic::problem(&report.about, report.message.clone())
             } else {
                 named(&report.about, &report.message)

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use lineside_brokers::{BrokerStatus, Brokers};
 use lineside_http::HttpClient;
 use lineside_jobs::{
-    Clock, Job, JobId, JobStore, Limits, NatsConfig, Owner, ReplicationStatus, Replicator, SqliteStore,
+    Clock, Job, JobId, JobStore, Limits, NatsConfig, Owner, Page, ReplicationStatus, Replicator, SqliteStore,
     StoreError, now,
 };
 use lineside_wire::{ClusterId, NodeId};
@@ -144,6 +144,14 @@ impl Jobs {
     pub fn engine(&self) -> Option<ReplicationStatus> {
         // One that nobody needs any more is there until the next start.
         self.replicator.get().filter(|_| self.config.load().is_copied()).map(Replicator::status)
+    }
+
+    /// Whether there are jobs or results here that no other machine has. A store that fails may have some.
+    pub async fn has_unreplicated(&self) -> bool {
+        if self.engine().is_some_and(|engine| engine.is_up && engine.copies > 1) {
+            return false;
+        }
+        !self.store.list(Page { count: 1, ..Page::default() }).await.is_ok_and(|jobs| jobs.is_empty())
     }
 
     /// Returns the models for which jobs are waiting.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
-use lineside_diagnosis::ClusterDiagnostic;
+use lineside_diagnosis::{ClusterDiagnostic, redundancy::MachineLosses};
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
     gateway::{Gateway, shared::Shared},
@@ -58,6 +58,7 @@ pub struct Feed {
     activity: Mutex<Activity>,
     others: Mutex<ActivityResult>,
     machines: Mutex<Machines>,
+    redundancy: Mutex<Vec<MachineLosses>>,
 }
 
 /// The cluster at one moment.
@@ -77,6 +78,7 @@ pub(crate) struct Snapshot {
     all_activity: Part,
     all_upstreams: Part,
     machines: Part,
+    redundancy: Part,
 }
 
 /// A part of the news as JSON, and what tells it from the one before.
@@ -95,6 +97,7 @@ pub(crate) struct SentParts {
     activity: u64,
     upstreams: u64,
     machines: u64,
+    redundancy: u64,
     requests: u64,
     jobs: u64,
 }
@@ -125,6 +128,9 @@ pub(crate) struct News {
     /// The CPU, memory, disk and share of the work of each member.
     #[serde(skip_serializing_if = "Option::is_none")]
     machines: Option<Box<RawValue>>,
+    /// What the cluster would lack without each member. It names models and stations, so a scoped key gets none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redundancy: Option<Box<RawValue>>,
     /// Another number whenever `requests.list` has something new.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests: Option<u64>,
@@ -227,7 +233,13 @@ async fn ask_others(shard: &Shard) {
             let readings = management.readings(asked_at + OTHERS_WITHIN).await;
             feed.machines.lock().unwrap_or_else(PoisonError::into_inner).add(readings, asked_at);
         };
-        let (others, ()) = tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings);
+        let redundancy = async {
+            let Some(management) = shard.cluster.management() else { return };
+            let losses = management.redundancy(asked_at + OTHERS_WITHIN, shard.shared.now_ms() / 1000).await;
+            *feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner) = losses;
+        };
+        let (others, (), ()) =
+            tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings, redundancy);
         *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
         sleep(OTHERS_EVERY).await;
     }
@@ -259,8 +271,11 @@ impl Snapshot {
         let upstreams = UpstreamReport::of(&shard.shared.routing, &*shard.cluster);
         let machines = &shard.services.feed.machines;
         let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).show(Instant::now());
+        let redundancy =
+            Part::new(&*shard.services.feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner));
         Self {
             machines: Part::new(&machines),
+            redundancy,
             at,
             all_members: members(list.clone()),
             members: list,
@@ -328,6 +343,9 @@ impl Snapshot {
             activity,
             upstreams: sees_cluster.then(|| self.upstreams(caller, &mut told.upstreams)).flatten(),
             machines: sees_cluster.then(|| self.machines.unless(&mut told.machines)).flatten(),
+            redundancy: (sees_cluster && !caller.is_scoped())
+                .then(|| self.redundancy.unless(&mut told.redundancy))
+                .flatten(),
             requests: is_other(self.requests, &mut told.requests),
             jobs: is_other(self.activity.jobs, &mut told.jobs),
         }
@@ -406,6 +424,7 @@ mod tests {
             members,
             all_diagnostics: Part::new(&[0; 0]),
             machines: Part::new(&[0; 0]),
+            redundancy: Part::new(&[0; 0]),
             diagnostics: Vec::new(),
             requests: 7,
             all_models: Part::new(&models),

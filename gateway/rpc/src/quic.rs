@@ -70,6 +70,12 @@ impl GatewayRpc {
         &self.shard.shared
     }
 
+    /// The gateway's jobs and other services.
+    #[must_use]
+    pub fn services(&self) -> &Services {
+        &self.shard.services
+    }
+
     /// Returns the current state of the gateway's upstreams and routes.
     pub fn upstreams(&self) -> UpstreamReport {
         UpstreamReport::of(&self.shard.shared.routing, &*self.shard.cluster)

@@ -12,7 +12,7 @@ use lineside_member_control::{
         address_watch::{AddressWatch, OwnAddresses},
         announcements, clock_check,
         clock_skew::ClockSkews,
-        isolated_models,
+        down_members, isolated_models,
     },
     cordon::OperatorOrders,
     data_dir::state_directory,
@@ -48,6 +48,7 @@ impl RunningMember {
         let clocks =
             clock_check::check_again(skews, clock, Arc::clone(local), discovery.clone(), mesh.clone());
         background.spawn(clocks);
+        background.spawn(down_members::learn(Arc::clone(local), discovery.clone(), mesh.clone()));
         background.spawn(free_memory::give_back());
         if let Some(services) = &self.services {
             let limits = ClusterLimits {
@@ -117,9 +118,14 @@ impl RunningMember {
         self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
     }
 
-    /// Records what the settings ask for, and lets the gateway read the records of the cluster.
-    pub(super) fn keep_records(&mut self, services: &lineside_gateway::Services) {
-        let recorder = Recorder::new(&self.local, self.settings.clone());
+    /// Follows who keeps records. With a gateway, records what the settings ask for, and lets it read those of the cluster.
+    pub(super) fn keep_records(&mut self) {
+        let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
+        let keepers = records::Keepers::new(local, cluster_state, self.mesh.clone(), self.settings.clone());
+        drop(self.service.keepers.set(Arc::downgrade(&keepers)));
+        let recorder = self.services.is_some().then(|| Recorder::new(&self.local, self.settings.clone()));
+        self.background.spawn(Box::pin(Arc::clone(&keepers).run(recorder.clone(), self.discovery.clone())));
+        let (Some(services), Some(recorder)) = (self.services.clone(), recorder) else { return };
         services.shared.observers.add(recorder.clone());
         self.background.spawn(Arc::clone(&recorder).run(Arc::clone(&self.local), self.discovery.clone()));
         let directory = records::Directory::new(
@@ -127,9 +133,8 @@ impl RunningMember {
             self.local.state().node,
             Arc::clone(&self.cluster_state),
             self.mesh.clone(),
-            self.settings.borrow().data_dir().join(lineside_member_control::data_dir::STATE_DIRECTORY),
+            keepers,
         );
-        self.background.spawn(Arc::clone(&directory).follow_gateways());
         services.set_records(&directory);
         drop(self.service.records.set(Arc::downgrade(&directory)));
         self.records = Some(directory);

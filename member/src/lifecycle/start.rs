@@ -296,8 +296,8 @@ impl Base<'_> {
             settings: self.settings.subscribe(),
             systemd: Arc::clone(&self.options.systemd),
         };
+        running.keep_records();
         if let Some(gateway) = gateway {
-            running.keep_records(&gateway.services);
             self.serve(gateway, &mut running);
         }
         running.follow_cluster(Arc::clone(&self.skews));

@@ -75,6 +75,7 @@ impl RevokeArgs {
         }
         let (head, orders) = match meant {
             Selection::Node(node, name) => {
+                crate::commands::redundancy::warn_of_revocation(&ca.config, node);
                 (format!("revoked the node {node} ({name}) permanently"), vec![Revoke::Node(node)])
             }
             Selection::Certificate(serial, name) => {

@@ -8,6 +8,7 @@ use std::{
 
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
+use lineside_diagnosis::redundancy::LossKind;
 use lineside_member::{ApplyError, SettingsPush};
 use lineside_station::{Block, StationConfig};
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep};
@@ -21,7 +22,7 @@ use crate::{
         connect::{ConnectArgs, label, not_answered, runtime},
         drain::Operator,
         passphrase::PassphraseArgs,
-        stations,
+        redundancy, stations,
     },
     config::{BrokerChange, REPLACES_ALL, load_file},
     exit::{Exit, Failure, Outcome},
@@ -165,6 +166,7 @@ pub(in crate::commands) async fn push(
             label(rows, row)
         ));
     }
+    Box::pin(warn_of_losses(client, rows, &checked, text)).await;
     let pushed = members
         .iter()
         .map(|row| Pushed::new(label(rows, row), checked.get(&row.node).cloned().unwrap_or_default()));
@@ -189,6 +191,35 @@ pub(in crate::commands) async fn push(
         push.leased(&members, Box::pin(work)).await?;
     }
     Ok(pushed)
+}
+
+/// Names what is out of service while a member restarts, and the running stations whose tables the push removes.
+async fn warn_of_losses(
+    client: &Client,
+    rows: &[MemberRow],
+    checked: &BTreeMap<NodeId, SettingsResult>,
+    text: &str,
+) {
+    let pushed =
+        load_file(Path::new("pushed.toml"), text.as_bytes()).map(|loaded| loaded.config.stations).ok();
+    let is_removed = |name: &&str| pushed.as_ref().is_some_and(|all| all.iter().all(|one| one.name != *name));
+    for row in rows {
+        let Some(SettingsResult { live, later, .. }) = checked.get(&row.node) else { continue };
+        let removed: Vec<_> =
+            live.iter().filter_map(|key| key.strip_prefix("stations.")).filter(is_removed).collect();
+        if removed.is_empty() && later.is_empty() {
+            continue;
+        }
+        let machine = redundancy::without(client, rows, row).await;
+        let (gone, others): (Vec<_>, Vec<_>) = machine
+            .losses
+            .into_iter()
+            .partition(|loss| loss.kind == LossKind::Station && removed.contains(&loss.name.as_str()));
+        redundancy::warn_of_stop(&format!("unless the own file of {} has its table", machine.name), &gone);
+        if !later.is_empty() {
+            redundancy::warn_of_stop(&format!("while {} restarts", machine.name), &others);
+        }
+    }
 }
 
 /// Carries out what [`Rolling`] decides.

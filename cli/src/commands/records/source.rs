@@ -201,13 +201,12 @@ impl Pages<'_> {
         self.unreachable.iter().cloned().collect()
     }
 
-    /// Names them on stderr, and returns whether there are any.
-    pub(crate) fn warn_of_unreachable(&self) -> bool {
+    /// Names them on stderr.
+    pub(crate) fn warn_of_unreachable(&self) {
         for name in &self.unreachable {
             let name = name.replace(char::is_control, "?");
             output::note(format_args!("warning: {name} could not be queried, so its records are missing"));
         }
-        !self.unreachable.is_empty()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey};
+use lineside_diagnosis::redundancy::MachineLosses;
 use lineside_wire::{DesiredModel, Fault, ModelName, ModelVersion, NodeId, RollbackParams, RollbackResult};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -36,6 +37,11 @@ pub trait Management: Sync {
 
     /// Returns a reading of each member that responds until the deadline.
     fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>>;
+
+    /// Returns what the cluster would lack without each member. `now` is in seconds since 1970.
+    fn redundancy(&self, _deadline: Instant, _now: u64) -> BoxFuture<'_, Vec<MachineLosses>> {
+        Box::pin(async { Vec::new() })
+    }
 }
 
 /// The result of `models.check_rollback`.

@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, WholeApiKey, roles};
+use lineside_diagnosis::redundancy::{Holdings, MachineLosses, losses};
 use lineside_gateway::management::{Management, Reading, Resources, RollbackCheck};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
@@ -98,6 +99,22 @@ impl Management for ClusterBackend {
                 Some(Reading { node, resources, inferences })
             });
             readings.collect()
+        })
+    }
+
+    fn redundancy(&self, deadline: Instant, now: u64) -> BoxFuture<'_, Vec<MachineLosses>> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let present: Vec<_> = roster
+                .rows()
+                .iter()
+                .filter(|row| row.state.parse().is_ok_and(Standing::is_present))
+                .collect();
+            let members: Vec<_> = present.iter().copied().map(fan_out::target).collect();
+            let all =
+                self.ask_all::<_, Holdings>(&members, roles::MEMBER_HOLDINGS, &Empty {}, deadline).await;
+            let machines = present.into_iter().zip(all);
+            machines.map(|(row, holdings)| losses(roster.rows(), row, holdings.ok().as_ref(), now)).collect()
         })
     }
 }

@@ -1,16 +1,10 @@
 //! Reads the records of the whole cluster, for this member's gateway and for commands, and serves its own to the others.
 
-use std::{
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_certs::roles;
-use lineside_disk::FileWorker;
 use lineside_gateway::{
     records::{Counted, Found, RecordBackend, RecordsClient, Request, unknown_record},
     worker_pool,
@@ -18,16 +12,14 @@ use lineside_gateway::{
 use lineside_member_control::cluster::state::ClusterState;
 use lineside_mesh::{Destination, Incoming, Mesh, Served};
 use lineside_records::{Page, RecordId, Series, Store, StoreError};
-use lineside_wire::{
-    Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, Standing, decode_part, wall_clock,
-};
+use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part};
 use prometheus_client::registry::Registry;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Recorder,
-    gateways::{self, KnownGateways},
+    Keepers, Recorder,
+    ledger::{is_present, may_keep_records},
 };
 
 /// Longest wait for a member's page or counts. A search takes a fraction of it, and the others' results wait this long
@@ -40,18 +32,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// The usual length of a record as JSON, by which a page is written in the worker pool or not.
 const RECORD_BYTES: usize = 1 << 10;
 
-/// How often the gateways of the member list are noted.
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
-
-const DAY_S: u64 = 24 * 3600;
-
 pub struct Directory {
     pub recorder: Arc<Recorder>,
     own: NodeId,
     cluster_state: Arc<ClusterState>,
     mesh: Mesh,
-    gateways: ArcSwap<KnownGateways>,
-    gateways_file: PathBuf,
+    keepers: Arc<Keepers>,
 }
 
 /// Answers `records.query` and `records.forward`.
@@ -75,51 +61,14 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
 }
 
 impl Directory {
-    /// Reads the known gateways from the state directory.
     pub fn new(
         recorder: Arc<Recorder>,
         own: NodeId,
         cluster_state: Arc<ClusterState>,
         mesh: Mesh,
-        state_directory: PathBuf,
+        keepers: Arc<Keepers>,
     ) -> Arc<Self> {
-        let mut gateways_file = state_directory;
-        gateways_file.push(gateways::FILE);
-        let known = KnownGateways::read(&gateways_file).unwrap_or_else(|error| {
-            tracing::warn!(
-                %error,
-                path = %gateways_file.display(),
-                "cannot read the saved list of gateways; offline gateways are not listed"
-            );
-            KnownGateways::default()
-        });
-        let gateways = ArcSwap::from_pointee(known);
-        Arc::new(Self { recorder, own, cluster_state, mesh, gateways, gateways_file })
-    }
-
-    /// Keeps the known gateways current, and on disk. Never returns.
-    pub async fn follow_gateways(self: Arc<Self>) -> &'static str {
-        let (worker, mut written) = (FileWorker::default(), self.gateways.load_full());
-        loop {
-            let (is_on, days_max) = self.recorder.cluster_settings();
-            let today = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY_S;
-            let mut known = KnownGateways::clone(&self.gateways.load());
-            // A cluster that never recorded needs no file.
-            if is_on || !known.is_empty() {
-                known.note(self.cluster_state.roster().rows(), self.own, today);
-            }
-            known.forget(|node| self.cluster_state.is_revoked(node), days_max, today);
-            let known = Arc::new(known);
-            self.gateways.store(Arc::clone(&known));
-            if known != written {
-                let (list, path) = (Arc::clone(&known), self.gateways_file.clone());
-                match worker.run(move || list.write(&path).map_err(|error| error.to_string())).await {
-                    Ok(()) => written = known,
-                    Err(error) => tracing::debug!(%error, "the known gateways are not saved yet"),
-                }
-            }
-            sleep(NOTE_INTERVAL).await;
-        }
+        Arc::new(Self { recorder, own, cluster_state, mesh, keepers })
     }
 
     async fn ask_here(&self, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
@@ -132,7 +81,7 @@ impl Directory {
     async fn ask(&self, row: &MemberRow, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
         if row.node == self.own {
             self.ask_here(request, deadline).await
-        } else if row.state.parse().is_ok_and(Standing::is_present) {
+        } else if is_present(row) {
             let to = Destination { node: row.node, address: row.address };
             RecordsClient::of_member(self.mesh.clone(), to).call(request, deadline).await
         } else {
@@ -163,15 +112,24 @@ impl Directory {
         merge: impl FnOnce(Responses) -> T + Send + 'static,
     ) -> Bytes {
         let (roster, deadline) = (self.cluster_state.roster(), deadline.min(Instant::now() + SEARCH_TIMEOUT));
-        let asked = roster.rows().iter().filter(|row| may_keep_records(row)).map(async |row| {
-            let name = if row.name.is_empty() { row.node.to_string() } else { row.name.clone() };
-            let response = self.ask(row, request, deadline).await;
-            let log = |fault: &Fault| tracing::debug!(member = name, error = fault.message, "no records");
-            let response = response.inspect_err(log).ok();
-            (name, response)
-        });
-        let mut responses = join_all(asked).await;
-        responses.extend(self.gateways.load().unlisted(roster.rows()).into_iter().map(|name| (name, None)));
+        let name =
+            |row: &MemberRow| if row.name.is_empty() { row.node.to_string() } else { row.name.clone() };
+        let rows: Vec<_> = roster.rows().iter().filter(|row| may_keep_records(row)).collect();
+        let asked = join_all(rows.iter().map(|row| self.ask(row, request, deadline)));
+        let (results, silent) = tokio::join!(asked, self.keepers.catch_up(deadline));
+        let ledger = self.keepers.ledger();
+        // A member that has not given its ledger may know of further keepers.
+        let mut responses: BTreeMap<NodeId, (String, Option<Bytes>)> =
+            silent.iter().map(|row| (row.node, (name(row), None))).collect();
+        responses.extend(ledger.keepers().map(|(node, name)| (node, (name.to_owned(), None))));
+        for (row, result) in rows.into_iter().zip(results) {
+            if is_present(row) || !ledger.is_closed(row.node) {
+                let log =
+                    |fault: &Fault| tracing::debug!(member = row.name, error = fault.message, "no records");
+                responses.insert(row.node, (name(row), result.inspect_err(log).ok()));
+            }
+        }
+        let responses: Responses = responses.into_values().collect();
         let bytes = responses.iter().filter_map(|(_, json)| json.as_ref()).map(Bytes::len).sum();
         worker_pool::run(bytes, move || json(&merge(responses))).await
     }
@@ -208,10 +166,6 @@ impl RecordBackend for Directory {
 
 /// Each member's name, with its JSON if it responded.
 type Responses = Vec<(String, Option<Bytes>)>;
-
-fn may_keep_records(row: &MemberRow) -> bool {
-    row.state != Standing::Revoked.as_str() && row.member.as_ref().is_none_or(|member| member.gateway)
-}
 
 /// Returns what the members responded, and the sorted names of the others.
 fn split<T: serde::de::DeserializeOwned>(responses: Responses) -> (Vec<T>, Vec<String>) {

@@ -18,11 +18,11 @@ use lineside_member_config::Config;
 use lineside_member_control::cluster::local_member::LocalMember;
 use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
-use lineside_wire::{Diagnostic, Severity, wall_clock};
+use lineside_wire::{Diagnostic, NodeId, Severity, wall_clock};
 use prometheus_client::registry::Registry;
 use tokio::{sync::watch, time::sleep};
 
-use super::{entries, metrics::Snapshot};
+use super::{add_owner, entries, metrics::Snapshot};
 
 /// The store's place below the data directory.
 const DIRECTORY: &str = "records";
@@ -33,6 +33,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Recorder {
     directory: PathBuf,
     member: Member,
+    node: NodeId,
+    /// The ids under which the store was kept, once it is open.
+    owners: OnceLock<Vec<NodeId>>,
     config: watch::Receiver<Arc<Config>>,
     /// Those in force: new ones only after the attempt to open the store for them.
     settings: ArcSwap<Settings>,
@@ -56,6 +59,8 @@ impl Recorder {
             has_earlier_records: Store::exists(&directory),
             directory,
             member: Member { id: state.node.to_string(), name: state.name.clone() },
+            node: state.node,
+            owners: OnceLock::new(),
             config,
             settings: ArcSwap::default(),
             store: OnceLock::new(),
@@ -115,11 +120,14 @@ impl Recorder {
             || config.stations.iter().any(|station| station.record && is_here(station))
     }
 
-    /// Whether the settings ask for records on any member, and for how many days they are kept.
-    pub(super) fn cluster_settings(&self) -> (bool, u32) {
-        let config = self.config.borrow();
-        let is_on = !config.records.models.is_empty() || config.stations.iter().any(|station| station.record);
-        (is_on, config.records.days_max)
+    /// Whether this member keeps records, even if its store does not open.
+    pub(crate) fn has_store(&self) -> bool {
+        self.has_earlier_records || !matches!(self.store(), Ok(None))
+    }
+
+    /// The ids whose records are in the open store.
+    pub(super) fn owners(&self) -> &[NodeId] {
+        self.owners.get().map(Vec::as_slice).unwrap_or_default()
     }
 
     fn needs_opening(&self) -> bool {
@@ -142,6 +150,12 @@ impl Recorder {
         }
         let settings = self.config.borrow().records.clone();
         let opened = Store::open(&self.directory, self.member.clone(), &settings);
+        if opened.is_ok() {
+            match add_owner(&self.directory, self.node) {
+                Ok(owners) => drop(self.owners.set(owners)),
+                Err(error) => tracing::warn!(%error, "cannot note whose records these are"),
+            }
+        }
         let failure = opened.map(|store| drop(self.store.set(store))).err().map(|error| error.to_string());
         let before = std::mem::replace(&mut *self.failure(), failure.clone());
         if let Some(error) = failure.filter(|error| before.as_ref() != Some(error)) {

@@ -1,5 +1,6 @@
 //! The methods that this member serves to peers and commands.
 
 pub(crate) mod cluster_watch;
+mod holdings;
 pub mod mesh_adapters;
 pub mod service;

@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{Credentials, roles};
+use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_member_control::{
     authority::{ca_worker::CaHandle, login},
@@ -41,7 +42,7 @@ use lineside_wire::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::cluster_watch;
+use super::{cluster_watch, holdings};
 use crate::{
     gateway::budgets,
     records,
@@ -79,6 +80,10 @@ pub struct MemberService {
     pub resources: OnceLock<ResourceMeter>,
     /// Set and weak likewise, if there is a gateway.
     pub records: OnceLock<Weak<records::Directory>>,
+    /// Set and weak likewise, on every member.
+    pub keepers: OnceLock<Weak<records::Keepers>>,
+    /// Looks into the data directory for `member.holdings`.
+    pub(super) files: FileWorker,
     /// Calls that the gateway works on: waited for at the end.
     pub calls: TaskTracker,
 }
@@ -148,6 +153,13 @@ impl Service for MemberService {
                     refuse(call, &Fault::new(FaultCode::Unreachable, "this member has no running gateway"))
                 }
             },
+            roles::RECORDS_KEEPERS | roles::RECORDS_ACCEPT_LOSS => {
+                match self.keepers.get().and_then(Weak::upgrade) {
+                    Some(keepers) => keepers.serve(call),
+                    None => refuse(call, &starting()),
+                }
+            }
+            roles::MEMBER_HOLDINGS => holdings::serve(self, call),
             roles::STATIONS_FORWARD | roles::STATIONS_CAMERA => {
                 match self.stations.get().and_then(Weak::upgrade) {
                     Some(directory) if call.method == roles::STATIONS_CAMERA => {
@@ -212,6 +224,8 @@ impl MemberService {
             cluster_state,
             stations: OnceLock::new(),
             records: OnceLock::new(),
+            keepers: OnceLock::new(),
+            files: FileWorker::default(),
             resources: OnceLock::new(),
             calls: TaskTracker::new(),
         }

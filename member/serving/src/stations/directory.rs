@@ -146,6 +146,11 @@ impl Directory {
         self.stations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The names of the stations that run here.
+    pub(crate) fn names_here(&self) -> Vec<String> {
+        self.stations().keys().cloned().collect()
+    }
+
     pub(crate) fn config(&self) -> Arc<Config> {
         Arc::clone(&self.settings.borrow())
     }

@@ -68,7 +68,7 @@ impl Recorded<'_> {
         if !pages.unreachable().is_empty() {
             // A correction that is missing could leave a bad part among the good ones.
             let why = format!("{} could not be queried", output::first(&pages.unreachable()));
-            let remedy = "try again when `lineside status` shows all gateways";
+            let remedy = "bring that member back, or run `lineside records accept-loss` with its name";
             return Err(Failure::new(Exit::Unreachable, "records are missing", why, remedy));
         }
         if pages.has_more() {

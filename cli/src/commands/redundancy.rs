@@ -1,0 +1,98 @@
+//! Asks members what only they have: for `status --redundancy`, and for the commands that take a machine away.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use futures_util::future::join_all;
+use lineside_certs::roles;
+use lineside_client::{Client, Standing};
+use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
+use lineside_wire::{Empty, MemberRow, NodeId, wall_clock};
+use tokio::time::timeout;
+
+use super::connect::{connect, identity_here, running_here, runtime};
+use crate::{config::Config, output};
+
+/// Longest wait for a member. No command fails or hangs because one does not report.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the holdings of those of these members that report them.
+pub(super) async fn holdings(client: &Client, rows: &[MemberRow]) -> BTreeMap<NodeId, Holdings> {
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let asked = present.map(|row| row.node).map(|node| async move {
+        let holdings = timeout(TIMEOUT, client.ask_member(node, roles::MEMBER_HOLDINGS, &Empty {})).await;
+        Some((node, holdings.ok()?.ok()?))
+    });
+    let responses: Vec<Option<(NodeId, Holdings)>> = join_all(asked).await;
+    responses.into_iter().flatten().collect()
+}
+
+/// Returns what the cluster would lack without one member.
+pub(super) async fn without(client: &Client, rows: &[MemberRow], row: &MemberRow) -> MachineLosses {
+    let holdings = Box::pin(holdings(client, std::slice::from_ref(row))).await;
+    let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    losses(rows, row, holdings.get(&row.node), now)
+}
+
+/// Names on stderr what is out of service while a member is stopped. `when` begins the sentence.
+pub(super) fn warn_of_stop(when: &str, losses: &[Loss]) {
+    // Files are of use only to the member that has them.
+    warn(when, losses.iter().filter(|loss| loss.kind != LossKind::Files));
+}
+
+/// Names on stderr what the revocation of a node takes away, if the member on this machine lists it.
+pub(super) fn warn_of_revocation(config: &Config, node: NodeId) {
+    let (Ok(member), Ok(identity), Ok(runtime)) = (running_here(config), identity_here(config), runtime())
+    else {
+        return;
+    };
+    let ask = async {
+        let client = connect(&identity, &[member.members.to_string()]).await.ok()?;
+        let roster = client.roster();
+        let machine = match roster.rows().iter().find(|row| row.node == node) {
+            Some(row) => Some(without(&client, roster.rows(), row).await),
+            None => None,
+        };
+        client.close().await;
+        machine
+    };
+    if let Ok(Some(machine)) = runtime.block_on(async { timeout(2 * TIMEOUT, Box::pin(ask)).await }) {
+        warn(&format!("without {}", machine.name), machine.losses.iter());
+    }
+}
+
+fn warn<'a>(when: &str, losses: impl Iterator<Item = &'a Loss>) {
+    let (models, others): (Vec<&Loss>, Vec<&Loss>) =
+        losses.partition(|loss| matches!(loss.kind, LossKind::Model | LossKind::IdleModel));
+    let models: Vec<_> = models.iter().map(|loss| loss.name.clone()).collect();
+    let models = (!models.is_empty()).then(|| format!("the only replica of {}", output::first(&models)));
+    for what in models.iter().chain(others.iter().map(|loss| &loss.what)) {
+        output::note(printable(&format!("warning: {when}, the cluster lacks {what}")));
+    }
+}
+
+/// The lines of `status --redundancy`.
+pub(super) fn text(machines: &[MachineLosses]) -> String {
+    let mut text = String::new();
+    for MachineLosses { name, losses, .. } in machines {
+        let lacks = if losses.is_empty() { " nothing" } else { "" };
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "\nwithout {}, the cluster would lack{lacks}", printable(name));
+        // Neighbours with the same remedy share its line.
+        for group in losses.chunk_by(|first, second| first.remedy == second.remedy) {
+            for loss in group {
+                let _ = writeln!(text, "  {}", printable(&loss.what));
+            }
+            let _ = writeln!(text, "    fix: {}", group[0].remedy);
+        }
+    }
+    text
+}
+
+/// Names come from other machines.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
