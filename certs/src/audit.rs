@@ -46,6 +46,11 @@ pub(crate) enum Event {
     RotationFinished,
     PassphraseSet,
     PassphraseRemoved,
+    /// The CA was packed for another member. Only that member's log says whether it arrived.
+    CaKeySent,
+    CaKeyReceived,
+    CaRestored,
+    CaResumed,
     ModelSigned,
     /// Somebody brought a model into the cluster, by way of the member whose log this is.
     ModelBrought,

@@ -19,8 +19,10 @@ mod models;
 mod publish;
 mod refusals;
 mod registry;
+mod restore;
 pub(crate) mod template;
 mod transaction;
+mod transfer;
 mod web;
 
 use std::{
@@ -39,12 +41,13 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use zeroize::Zeroizing;
 
-pub use error::{AuthorityError, JoinRefusal, RenewRefusal};
+pub use error::{AuthorityError, CA_HELD, JoinRefusal, RenewRefusal};
 pub use kinds::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Issued, IssuedRow, JoinCertificates, KeyRole, Lifetimes, Revoke, Rotation,
     Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
 };
+pub use transfer::TransferError;
 
 use crate::{
     PeerIdentity, Token, TokenId,
@@ -238,6 +241,12 @@ impl Authority {
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         self.held.load().issuing().fingerprint
+    }
+
+    /// The generation of the authority that signs.
+    #[must_use]
+    pub fn generation(&self) -> u32 {
+        self.held.load().issuing().generation
     }
 
     /// Whether the keys here sign for the cluster: false for a copy that a rotation has left behind.
@@ -442,11 +451,11 @@ impl Authority {
         match finished {
             Ok((rotation, before, after)) => {
                 self.read()?;
-                self.remove_gone(&before, &after)?;
+                self.files.remove_gone(&before, &after)?;
                 Ok(rotation)
             }
             Err(AuthorityError::NotRotating(only)) => {
-                self.remove_gone(&[only.saturating_sub(1)].into(), &[only].into())?;
+                self.files.remove_gone(&[only.saturating_sub(1)].into(), &[only].into())?;
                 Err(AuthorityError::NotRotating(only))
             }
             Err(error) => Err(error),
@@ -459,16 +468,38 @@ impl Authority {
     /// # Errors
     /// The list is not of this authority, there are too many revocations, or the disk fails.
     pub fn merge(&self, seen: &SignedTrust, now: SystemTime) -> Result<bool, AuthorityError> {
-        let (changed, before, after) = self.transact(now, |draft| {
+        // A CA that is held merges the newest list when it resumes.
+        self.follow(now, |draft| if draft.is_held { Ok(false) } else { draft.merge(seen, false) })
+    }
+
+    /// Serves `trust.merge`: as [`Authority::merge`], but an older list adds only revocations. A member that replays one
+    /// cannot bring back an API key whose revocation is forgotten.
+    ///
+    /// # Errors
+    /// As [`Authority::merge`], or this CA is held.
+    pub fn merge_revocations(&self, seen: &SignedTrust, now: SystemTime) -> Result<bool, AuthorityError> {
+        self.follow(now, |draft| {
+            draft.check_not_held()?;
+            draft.merge(seen, true)
+        })
+    }
+
+    /// Makes a change that may follow another holder's rotation.
+    fn follow<T>(
+        &self,
+        now: SystemTime,
+        work: impl FnOnce(&mut transaction::Draft<'_>) -> Result<T, AuthorityError>,
+    ) -> Result<T, AuthorityError> {
+        let (value, before, after) = self.transact(now, |draft| {
             let before = draft.generations();
-            let changed = draft.merge(seen)?;
-            Ok::<_, AuthorityError>((changed, before, draft.generations()))
+            let value = work(draft)?;
+            Ok::<_, AuthorityError>((value, before, draft.generations()))
         })?;
-        if changed {
+        if before != after {
             self.read()?;
-            self.remove_gone(&before, &after)?;
+            self.files.remove_gone(&before, &after)?;
         }
-        Ok(changed)
+        Ok(value)
     }
 }
 

@@ -116,9 +116,9 @@ pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeA
 pub use audit::note_model;
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
-    ApiKeyRow, ApiKeyState, Authority, AuthorityError, Issued, IssuedRow, JoinCertificates, JoinRefusal,
-    KeyRole, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
-    TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
+    ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Issued, IssuedRow, JoinCertificates,
+    JoinRefusal, KeyRole, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
+    TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
 };
 pub use clock::{CLOCK_SLACK, Clock};
 pub use credentials::Credentials;

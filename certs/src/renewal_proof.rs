@@ -1,7 +1,7 @@
 //! The proof that the sender of a renewal request holds the key of an expired certificate.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
-use lineside_wire::RenewExpiredParams;
+use lineside_wire::{NodeId, RenewExpiredParams};
 
 use crate::x509::sha256;
 
@@ -12,6 +12,11 @@ pub const RENEW_EXPORTER_LABEL: &[u8] = b"EXPORTER-lineside-renew-v1";
 /// a key: what is signed here is good for nothing else.
 pub(crate) fn proven(exporter: &[u8; 32], csr: &[u8]) -> Vec<u8> {
     [b"lineside renewal proof v1\0", &exporter[..], &sha256(csr)[..]].concat()
+}
+
+/// Stands in for the exporter's value in the proof of `certs.replace` by the member `by`. No connection has this value.
+pub(crate) fn replacement(by: NodeId) -> [u8; 32] {
+    sha256(format!("lineside replacement v1\0{by}").as_bytes())
 }
 
 /// Whether the holder of this public key made the proof, for this connection and this request.

@@ -81,12 +81,25 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CERTS_RENEW, &[Node, Gateway, Client]),
     // For the own gateway; a client has none.
     (method::CERTS_WEB, &[Node, Gateway]),
+    // It brings the CA's key to the called member. No method returns that key.
+    (CERTS_HOST, &[Admin]),
+    (CERTS_REPLACE, &[Node, Gateway]),
+    (TRUST_MERGE, &[Node, Gateway]),
     (method::CANCEL, EVERYBODY),
     (LOG, &[Client, Node, Gateway, Admin]),
 ];
 
 /// Notification that writes its text into the log of the member that gets it: marks in a test or a shift.
 pub const LOG: &str = "log";
+
+/// Makes the member that gets it a CA host.
+pub const CERTS_HOST: &str = "certs.host";
+
+/// Has a CA host revoke the identity that the caller has replaced.
+pub const CERTS_REPLACE: &str = "certs.replace";
+
+/// Gives a CA host a trust list with revocations that the newest one lacks.
+pub const TRUST_MERGE: &str = "trust.merge";
 
 /// Lists the stations of the cluster.
 pub const STATIONS_LIST: &str = "stations.list";

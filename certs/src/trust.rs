@@ -266,6 +266,15 @@ impl Trust {
         !self.revoked_nodes.is_subset(&nodes) || list.keys.iter().any(|key| is_back(&key.id))
     }
 
+    /// Whether the list in force lacks a revocation of `previous`, which it has succeeded: another CA host signed that one
+    /// during a partition, or a revoked certificate has long expired.
+    #[must_use]
+    pub fn lacks_revocations_of(&self, previous: &Self) -> bool {
+        let lacks_serials =
+            |old: &Root| self.root(old.generation).is_some_and(|new| !old.revoked.is_subset(&new.revoked));
+        self.lacks_revocations() || previous.roots.iter().any(lacks_serials)
+    }
+
     /// How many certificates are revoked by their serial number.
     #[must_use]
     pub fn revoked_certificates(&self) -> usize {
@@ -343,6 +352,11 @@ impl Trust {
         let Some(root) = self.roots.iter().find(is_it) else { return false };
         let bytes = signed_bytes(&signed.document);
         signed.signatures.iter().any(|one| root.has_signed(&bytes, &one.signature))
+    }
+
+    /// Whether the authority that signs new certificates made a signature.
+    pub(crate) fn has_issuer_signed(&self, bytes: &[u8], signature: &[u8]) -> bool {
+        self.root(self.issuing).is_some_and(|root| root.has_signed(bytes, signature))
     }
 
     /// The authority of a generation.

@@ -47,6 +47,8 @@ impl Draft<'_> {
         }
         order.name.as_deref().map_or(Ok(()), check_name)?;
         self.check_current()?;
+        // The joiner would pass for a survivor, and end the hold.
+        self.check_not_held()?;
         let token = Token {
             authority: self.held.issuing().fingerprint,
             id: TokenId(rand::rng().random()),
@@ -173,9 +175,12 @@ impl Draft<'_> {
         Ok(self.registry.rotation(self.now))
     }
 
-    /// See [`Authority::merge`].
-    pub(super) fn merge(&mut self, told: &SignedTrust) -> Result<bool, AuthorityError> {
-        let (seen, trust) = publish::read(told, &self.registry, &self.held)?;
+    /// See [`Authority::merge`], and [`Authority::merge_revocations`] for a list that a member has offered.
+    pub(super) fn merge(&mut self, told: &SignedTrust, is_offered: bool) -> Result<bool, AuthorityError> {
+        let (mut seen, trust) = publish::read(told, &self.registry, &self.held)?;
+        if is_offered && seen.published.number < self.registry.trust.number {
+            self.registry.keep_only_revocations(&mut seen);
+        }
         let before: BTreeSet<u32> = self.generations();
         let number = seen.published.number;
         let merged = self.registry.merge(&seen, self.authority.lifetimes.longest(), self.now)?;
@@ -230,23 +235,6 @@ impl Draft<'_> {
 }
 
 impl Authority {
-    /// Removes the files of generations that were trusted before a change and are not after it.
-    pub(super) fn remove_gone(
-        &self,
-        before: &BTreeSet<u32>,
-        after: &BTreeSet<u32>,
-    ) -> Result<(), AuthorityError> {
-        let files = &self.files;
-        for gone in before.difference(after).copied() {
-            let paths = [files.key_path(gone), files.next_key_path(gone), files.certificate_path(gone)];
-            paths.iter().try_for_each(|path| files.remove(path))?;
-        }
-        if after.len() == 1 {
-            after.iter().try_for_each(|generation| files.remove(&files.cross_path(*generation)))?;
-        }
-        files.sync()
-    }
-
     /// See [`Authority::set_passphrase`].
     pub(super) fn change_passphrase(
         &self,

@@ -194,7 +194,11 @@ impl Draft<'_> {
 
     /// Who asks with a certificate that opens no connection: an authority that is trusted now has signed it, and its
     /// key the proof.
-    fn proven_holder(&self, params: &RenewExpiredParams, exporter: &[u8; 32]) -> Option<PeerIdentity> {
+    pub(super) fn proven_holder(
+        &self,
+        params: &RenewExpiredParams,
+        exporter: &[u8; 32],
+    ) -> Option<PeerIdentity> {
         let certificate = CertificateDer::from(&params.certificate[..]);
         let facts = Facts::of(&certificate).ok()?;
         if !is_proven(&facts.public_key, params, exporter) {
@@ -204,13 +208,18 @@ impl Draft<'_> {
         leads_to(&trust, &[certificate]).then(|| holder(&facts).ok()).flatten()
     }
 
-    /// Whether what is remembered lets a certificate be renewed that may be over. Of one that is not known here it is
-    /// not known either whether it was taken back.
+    /// Whether what is remembered lets a certificate be renewed that may be over.
     fn is_renewable(&self, peer: &PeerIdentity) -> Result<(), RenewRefusal> {
         if self.registry.is_revoked(peer.node, &peer.serial) {
             return Err(RenewRefusal::Revoked);
         }
         match self.registry.find(peer.node, &peer.serial) {
+            // Another CA host issued it, and may be lost. A revocation of it would still be in the merged lists.
+            None if peer.role != lineside_wire::Role::Admin
+                && self.registry.may_be_newest(peer, self.now) =>
+            {
+                Ok(())
+            }
             None => Err(RenewRefusal::Unknown),
             Some(row) if row.revoked.is_some() => Err(RenewRefusal::Revoked),
             Some(row) if self.registry.is_beyond_renewal(row, self.now) => {

@@ -11,6 +11,11 @@ use lineside_wire::{API_KEYS_BYTES_MAX, API_KEYS_MAX, NodeId, REVOKED_MAX, Role}
 use super::{NAME_BYTES_MAX, TOKEN_LIFETIME_MAX, registry::OPEN_TOKENS_MAX};
 use crate::{TrustError, disk::Unsafe, passphrase::CHARACTERS_MIN, x509::readable};
 
+/// What it means that a restored CA is held, and what to do.
+pub const CA_HELD: &str = "the CA was restored from a backup, and creates no trust list, token or admin until its \
+                           member has met another one: start the others, or run `lineside certs resume` if none \
+                           has survived";
+
 /// Why the authority cannot be used, or does not do what it was asked. Nothing was signed and nothing told.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
@@ -77,7 +82,7 @@ pub enum AuthorityError {
     /// A newer generation signs for the cluster, and its key is not here.
     #[error(
         "the signing key of generation {issuing} is not here: this CA is a copy from before a rotation; run \
-         the command where the CA was rotated, or copy the whole directory from there"
+         the command where the CA was rotated, or send the new key from there with `lineside certs add-host`"
     )]
     LeftBehind {
         /// The generation that signs.
@@ -148,6 +153,17 @@ pub enum AuthorityError {
 }
 
 impl AuthorityError {
+    /// Whether the reason is [`CA_HELD`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        matches!(self, Self::File { source, .. } if source.to_string() == CA_HELD)
+    }
+
+    /// No variant of its own, because released programs match this enum exhaustively.
+    pub(super) fn held(path: PathBuf) -> Self {
+        Self::File { path, source: io::Error::other(CA_HELD) }
+    }
+
     /// For `map_err`: what cannot be done with a file.
     pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
@@ -201,7 +217,7 @@ pub enum RenewRefusal {
         /// The time within which so many are allowed.
         within: Duration,
     },
-    /// A certificate that is over and was not issued here, or is forgotten; or the proof does not fit it.
+    /// A certificate that is over and is forgotten or superseded; or the proof does not fit it.
     #[error(
         "the certificate is unknown here, or the proof does not match it: ask the CA host that issued it, or \
          join again with a token"

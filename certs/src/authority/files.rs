@@ -6,9 +6,11 @@
 //! ca-g<N>.pem      a generation's certificate        ca-g<N>.key   its key, sealed when there is a passphrase
 //! cross-g<N>.pem   generation N as N-1 signed it, while a rotation runs
 //! audit.jsonl      the diary
+//! restored.json    while a restored CA is held: the nodes that it revokes when it resumes
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File, TryLockError},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io,
@@ -17,6 +19,8 @@ use std::{
     thread,
     time::{Duration, SystemTime},
 };
+
+use lineside_wire::NodeId;
 
 use super::{AuthorityError, registry::Registry};
 use crate::{
@@ -68,6 +72,25 @@ impl Files {
 
     pub(super) fn cross_path(&self, generation: u32) -> PathBuf {
         self.directory.join(format!("cross-g{generation}.pem"))
+    }
+
+    pub(super) fn hold_path(&self) -> PathBuf {
+        self.directory.join("restored.json")
+    }
+
+    /// A failure to look counts as no hold: nothing else in the directory can be read then either.
+    pub(super) fn is_held(&self) -> bool {
+        disk::is_there(&self.hold_path()).unwrap_or(false)
+    }
+
+    /// The nodes that a held CA revokes when it resumes.
+    pub(super) fn replaced(&self) -> Result<BTreeSet<NodeId>, AuthorityError> {
+        let path = self.hold_path();
+        match self.read(&path) {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| AuthorityError::damaged(&path, error)),
+            Err(AuthorityError::Incomplete(_)) => Ok(BTreeSet::new()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether there is an authority, whole or not.
@@ -171,6 +194,22 @@ impl Files {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(AuthorityError::file(path)(error)),
             _ => Ok(()),
         }
+    }
+
+    /// Removes the files of generations that were trusted before a change and are not after it.
+    pub(super) fn remove_gone(
+        &self,
+        before: &BTreeSet<u32>,
+        after: &BTreeSet<u32>,
+    ) -> Result<(), AuthorityError> {
+        for gone in before.difference(after).copied() {
+            let paths = [self.key_path(gone), self.next_key_path(gone), self.certificate_path(gone)];
+            paths.iter().try_for_each(|path| self.remove(path))?;
+        }
+        if after.len() == 1 {
+            after.iter().try_for_each(|generation| self.remove(&self.cross_path(*generation)))?;
+        }
+        self.sync()
     }
 
     pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), AuthorityError> {

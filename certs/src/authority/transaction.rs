@@ -5,6 +5,7 @@ use std::{
     time::SystemTime,
 };
 
+use lineside_wire::Role;
 use rcgen::PublicKeyData;
 use rustls_pki_types::CertificateDer;
 
@@ -30,6 +31,8 @@ pub(super) struct Draft<'a> {
     pub(super) lines: Vec<Line>,
     /// Whether the registry is to be written.
     pub(super) changed: bool,
+    /// See [`Authority::is_held`].
+    pub(super) is_held: bool,
 }
 
 /// A certificate that is part of a change.
@@ -48,7 +51,9 @@ impl Authority {
     ) -> Result<T, E> {
         let _lock = self.files.lock()?;
         let (registry, held) = self.read()?;
-        let mut draft = Draft { authority: self, registry, held, now, lines: Vec::new(), changed: false };
+        let is_held = self.files.is_held();
+        let mut draft =
+            Draft { authority: self, registry, held, now, lines: Vec::new(), changed: false, is_held };
         match work(&mut draft) {
             Ok(value) => {
                 draft.commit()?;
@@ -134,6 +139,7 @@ impl Draft<'_> {
 
     /// Signs the next trust list. Returns its number.
     pub(super) fn publish(&mut self) -> Result<u64, AuthorityError> {
+        self.check_not_held()?;
         self.registry.forget_what_is_over(self.now);
         publish::publish(&mut self.registry, &self.held, 0, None, self.now)?;
         self.changed = true;
@@ -156,6 +162,10 @@ impl Draft<'_> {
     ) -> Result<NewCertificate, AuthorityError> {
         check_name(&subject.name)?;
         self.check_current()?;
+        if subject.role == Role::Admin {
+            // Its push would be ordered without the revisions since the backup.
+            self.check_not_held()?;
+        }
         if self.registry.is_node_revoked(subject.node) {
             return Err(AuthorityError::RevokedNode(subject.node));
         }
@@ -183,7 +193,7 @@ impl Draft<'_> {
         };
         self.registry.record(row.clone(), self.now);
         self.changed = true;
-        if self.registry.is_trust_old(self.now) {
+        if !self.is_held && self.registry.is_trust_old(self.now) {
             self.publish()?;
         }
         let chain = std::iter::once(leaf).chain(held.cross.clone()).collect();

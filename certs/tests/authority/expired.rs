@@ -81,14 +81,18 @@ fn a_machine_that_was_revoked_is_shown_the_list_that_says_so_and_gets_nothing() 
 }
 
 #[test]
-fn a_second_holder_of_the_key_renews_nothing_that_it_did_not_issue() {
-    let mut ca = TestCa::new();
+fn a_second_holder_of_the_key_renews_what_the_first_issued_unless_it_knows_better() {
+    let ca = TestCa::new();
     let mut other = ca.copy();
-    let press = machine(&ca, Role::Node, "press");
-    ca.pass(20 * DAY);
+    let [press, weld, paint] = ["press", "weld", "paint"].map(|name| machine(&ca, Role::Node, name));
+    ca.authority.revoke(&Revoke::Serial(weld.holder().serial.clone()), ca.now).unwrap();
+    other.authority.merge(&ca.authority.trust().unwrap(), other.now).unwrap();
     other.pass(20 * DAY);
-    assert!(matches!(ask(&other, &press), Err(RenewRefusal::Unknown)), "it may have been revoked elsewhere");
-    ask(&ca, &press).unwrap();
+    ask(&other, &press).unwrap();
+    assert!(matches!(ask(&other, &press), Err(RenewRefusal::Unknown)), "it has a newer one");
+    assert!(ask_by(&other, &weld, &CertificateRequest::new(), EXPORTER).unwrap().certificates.is_empty());
+    other.pass(360 * DAY);
+    assert!(matches!(ask(&other, &paint), Err(RenewRefusal::Unknown)), "a revocation would be forgotten");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod disk;
 mod expired;
+mod hosts;
 mod join;
 mod keys;
 mod rotation;

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lineside_wire::NodeId;
+use lineside_wire::{NodeId, Role};
 
 use super::{DAY, Generation, KeysOfList, ListFull, PublishedList, Registry, RevokedSerial, seconds};
 
@@ -69,6 +69,42 @@ impl Registry {
         *self = next;
         let ours = self.content(now);
         Ok(self.settle(seen, before != ours, now))
+    }
+
+    /// Strips an older list of its API keys, and of the serial numbers that their node's revocation covers: those would
+    /// be added and forgotten again with each replay.
+    pub(in crate::authority) fn keep_only_revocations(&self, seen: &mut Seen) {
+        seen.keys.live.clear();
+        let covered = self.issued.iter().filter(|row| self.is_node_revoked(row.node));
+        let covered: BTreeSet<&String> = covered.map(|row| &row.serial).collect();
+        for authority in &mut seen.authorities {
+            authority.revoked.retain(|(serial, _)| !covered.contains(serial));
+        }
+    }
+
+    /// The copy that another host gets.
+    pub(in crate::authority) fn for_another_host(&self) -> Self {
+        // Each token could otherwise be used once on each host.
+        let mut copy = Self { tokens: Vec::new(), ..self.clone() };
+        // The admins of commands have this host's name, and would make it ambiguous where it is to be revoked.
+        copy.issued.retain(|row| row.role != Role::Admin);
+        copy
+    }
+
+    /// Adds to a transferred registry what its receiver had before. Returns whether that changes the trust list.
+    pub(in crate::authority) fn absorb(&mut self, own: Self, now: SystemTime) -> Result<bool, ListFull> {
+        let now = seconds(now);
+        let before = self.content(now);
+        self.add_keys(&own.keys_of_list(now), now);
+        self.revoked_nodes.extend(own.revoked_nodes);
+        self.revoked_serials.extend(own.revoked_serials);
+        let known: BTreeSet<String> = self.issued.iter().map(|row| row.serial.clone()).collect();
+        self.issued.extend(own.issued.into_iter().filter(|row| !known.contains(&row.serial)));
+        self.issued.make_contiguous().sort_by_key(|row| row.issued);
+        self.tokens = own.tokens;
+        self.forget_gone_generations(now);
+        self.make_room(0, now)?;
+        Ok(before != self.content(now))
     }
 
     /// Decides whose list is in force.

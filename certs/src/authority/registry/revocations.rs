@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use lineside_wire::{NodeId, REVOKED_MAX};
 
 use super::{DAY, ListFull, Registry, RevokedSerial, seconds};
-use crate::authority::IssuedRow;
+use crate::{PeerIdentity, authority::IssuedRow};
 
 /// Entries of a list up to which revoking a node adds its certificates' serial numbers.
 const NODES_SERIALS_MAX: usize = REVOKED_MAX / 2;
@@ -69,6 +69,14 @@ impl Registry {
     /// What is known of a certificate; `None` of one that was not issued here, or is forgotten.
     pub(in crate::authority) fn find(&self, node: NodeId, serial: &str) -> Option<&IssuedRow> {
         self.issued.iter().rev().find(|row| row.node == node && row.serial == serial)
+    }
+
+    /// Whether a certificate that is not known here can be its node's newest, and is within the time for renewal.
+    pub(in crate::authority) fn may_be_newest(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
+        let ends = seconds(peer.not_after);
+        let mut known = self.issued.iter().filter(|row| row.node == peer.node);
+        seconds(now) < ends.saturating_add(self.renewable_for)
+            && known.all(|row| row.not_after < ends && row.revoked.is_none())
     }
 
     /// Whether the time within which a certificate can be renewed after its end is over, too.

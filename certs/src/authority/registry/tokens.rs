@@ -196,6 +196,16 @@ impl Registry {
         true
     }
 
+    /// Takes back all tokens that were not used, and returns them.
+    pub(in crate::authority) fn revoke_unused_tokens(&mut self, now: SystemTime) -> Vec<TokenId> {
+        let mut revoked = Vec::new();
+        for entry in self.tokens.iter_mut().filter(|entry| entry.end.is_none()) {
+            entry.end = Some(End::Revoked { at: seconds(now) });
+            revoked.push(TokenId(entry.id));
+        }
+        revoked
+    }
+
     /// Takes back the open tokens whose joiners would expect an authority that is no longer there.
     pub(super) fn revoke_tokens_without_authority(&mut self, now: u64) -> Vec<TokenId> {
         let generations: Vec<u32> = self.generations.iter().map(|generation| generation.number).collect();
