@@ -62,6 +62,12 @@ struct Entry {
 
 type Members = BTreeMap<NodeId, Entry>;
 
+/// Returns the other members that the member with this state directory remembers.
+#[must_use]
+pub fn remembered_members(state_dir: &Path) -> Vec<NodeId> {
+    MemberFile::open(state_dir).written.into_keys().collect()
+}
+
 /// The current member list and its state on disk.
 #[derive(Debug)]
 pub(crate) struct MemberFile {

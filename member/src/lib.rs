@@ -6,7 +6,7 @@
 //!         └─ views ─► ClusterState ─► balancer ─────────────┤
 //!     "lineside-http-0…" ── HTTP ─► gateway ─► Pool ─► Mesh of the shard ─► nodes
 //!     one thread per session ◄─ jobs ─ node
-//!     "lineside-authority" ◄─ joins, renewals ─ mesh, service     (CaWorker, where the authority's key is)
+//!     "lineside-authority" ◄─ joins, renewals ─ mesh, service     (CaWorker, asleep without the CA's key)
 //!         └─ trust lists ─► trust agent ─► disk, Credentials ─► every mesh
 //!                                                 └──────► HttpsCertificateManager ─► certificate, keys ─► gateway
 //!     SIGHUP ─► Reloader ─► settings ─► gateway, HttpsCertificateManager, log
@@ -56,6 +56,10 @@ use self::{
 
 pub use lineside_member_config as config;
 pub use lineside_member_control::{
+    authority::{
+        hosts::HostAdded,
+        restore::{OldIdentity, ReplaceOptions, Replaced, replace_identity},
+    },
     cluster::{
         address::{AddressFile, reachable},
         clock_skew::{agreed, is_apart},

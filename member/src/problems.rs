@@ -21,9 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The parts of a member that are asked for their problems.
 pub(crate) struct Problems {
-    /// Why the authority could not be read at the start. It is not looked at again then.
-    pub(crate) authority: Option<String>,
-    pub(crate) ca: Option<CaHandle>,
+    pub(crate) ca: CaHandle,
     pub(crate) node: Option<Node>,
     pub(crate) sharing: SharingProblem,
     /// The gateway, where there is one.
@@ -55,7 +53,7 @@ impl Problems {
     }
 
     fn now(&self, statuses: &[BrokerStatus]) -> BTreeMap<String, String> {
-        let authority = self.authority.clone().or_else(|| self.ca.as_ref()?.problem());
+        let authority = self.ca.problem();
         let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
             format!(
                 "its model repository is gone ({reason}): loaded models keep serving until this member is \

@@ -10,7 +10,11 @@ use lineside_certs::{Identity, Issued, Trust, TrustError};
 use lineside_disk::{FileWorkError, FileWorker};
 use lineside_mesh::Destination;
 use lineside_wire::{NodeId, SignedTrust};
-use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use rand::{
+    SeedableRng as _,
+    rngs::StdRng,
+    seq::{IteratorRandom as _, SliceRandom as _},
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -20,8 +24,9 @@ use tokio::{
 use crate::{
     ExpiredAnswer, Host, LocalAuthority, NotRenewed, Parts, Peer,
     expired::{Backoff, renew_expired},
-    list_sync::{FetchOutcome, ListSync},
+    list_sync::{FetchOutcome, ListSync, has_caught_up},
     log,
+    offers::Offers,
     persist::WriteQueue,
     rpc,
     schedule::Schedule,
@@ -37,7 +42,7 @@ const START_GRACE: Duration = Duration::from_secs(10);
 /// Timeout for checking whether another process has already stored a new certificate. Renewal proceeds without it.
 const STORE_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Delay before a merge is retried when the local CA's queue is full.
+/// Delay before a merge is retried when the local CA's queue is full, and before the end of its hold is.
 const MERGE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum sleep, so that the loop notices steps of the system clock and raises expiry alarms.
@@ -48,6 +53,7 @@ const SLEEP_MIN: Duration = Duration::from_millis(50);
 /// The result of a background task.
 enum TaskOutput {
     Fetch { node: NodeId, list: Result<SignedTrust, String> },
+    Offer(Result<(), String>),
     Renewal(Result<RenewedIdentity, String>),
     Recovery(Result<ExpiredAnswer, NotRenewed>),
     Write(Result<(), FileWorkError>),
@@ -81,6 +87,11 @@ pub struct Agent<H> {
     rejection_logged: bool,
     /// A trust list that did not fit into the local CA's queue.
     pending_merge: Option<SignedTrust>,
+    offers: Offers,
+    /// Earliest time to tell a held local CA to resume.
+    resume_at: Instant,
+    /// Whether the local CA was open when the mesh and the host were last told.
+    was_ca_open: Option<bool>,
     started: Instant,
     rng: StdRng,
 }
@@ -107,6 +118,9 @@ impl<H: Host> Agent<H> {
             failure_logged: false,
             rejection_logged: false,
             pending_merge: None,
+            offers: Offers::new(now),
+            resume_at: now,
+            was_ca_open: None,
             started: now,
             rng,
         }
@@ -129,15 +143,13 @@ impl<H: Host> Agent<H> {
                     Ok(output) => self.on_task_finished(output),
                     Err(_) => return "the trust agent",
                 },
-                list = next_local_list(&mut local_lists) => match list {
-                    Some(list) => self.on_local_list(&list),
-                    // The local CA has closed, so this process is no longer a CA host.
-                    None => {
-                        local_lists = None;
-                        self.parts.mesh.set_enrolment(None);
-                        self.notify_host();
+                list = next_local_list(&mut local_lists) => {
+                    match list {
+                        Some(list) => self.on_local_list(&list),
+                        None => local_lists = None,
                     }
-                },
+                    self.follow_local_ca();
+                }
                 () = sleep(wake) => {}
             }
         }
@@ -163,6 +175,47 @@ impl<H: Host> Agent<H> {
         self.start_writes();
         if let Some(list) = self.pending_merge.take() {
             self.merge(&list);
+        }
+        self.start_offer(&peers);
+        let now = Instant::now();
+        if self.resume_at <= now
+            && let Some(held) = self.local_ca().filter(|authority| authority.is_held()).cloned()
+            && has_caught_up(own, &peers)
+            && let Some(newest) = self.identity().trust().signed().cloned()
+        {
+            held.resume(newest);
+            self.resume_at = now + MERGE_RETRY_INTERVAL;
+        }
+    }
+
+    fn start_offer(&mut self, peers: &[Peer]) {
+        if let Some(host) = peers.iter().filter(|peer| peer.has_key).choose(&mut self.rng)
+            && let Some(list) = self.offers.start(Instant::now())
+        {
+            let (mesh, to) = (self.parts.mesh.clone(), host.destination());
+            self.tasks.spawn(async move { TaskOutput::Offer(rpc::offer(&mesh, to, &list).await) });
+        }
+    }
+
+    /// Keeps the list that was in effect if its successor lacks one of its revocations. A CA host merges by itself.
+    fn keep_superseded(&mut self, previous: &Trust) {
+        let identity = self.identity();
+        if identity.role().is_member()
+            && self.local_ca().is_none()
+            && previous.stamp() != identity.trust().stamp()
+            && identity.trust().lacks_revocations_of(previous)
+            && let Some(list) = previous.signed()
+        {
+            self.offers.add(list.clone());
+        }
+    }
+
+    /// Tells the mesh and the host if the local CA has opened or closed.
+    fn follow_local_ca(&mut self) {
+        let enrolment = self.local_ca().map(|authority| authority.enrolment());
+        if self.was_ca_open.replace(enrolment.is_some()) != Some(enrolment.is_some()) {
+            self.parts.mesh.set_enrolment(enrolment);
+            self.notify_host();
         }
     }
 
@@ -252,6 +305,16 @@ impl<H: Host> Agent<H> {
     fn on_task_finished(&mut self, output: TaskOutput) {
         match output {
             TaskOutput::Fetch { node, list } => self.on_fetch_finished(node, list),
+            TaskOutput::Offer(outcome) => {
+                if self.offers.finish(outcome.is_ok(), Instant::now())
+                    && let Err(reason) = outcome
+                {
+                    tracing::warn!(
+                        reason,
+                        "no CA host has merged a superseded trust list: check its revocations"
+                    );
+                }
+            }
             TaskOutput::Renewal(renewed) => {
                 self.is_renewing = false;
                 match renewed {
@@ -378,7 +441,14 @@ impl<H: Host> Agent<H> {
                 }
                 self.apply_trust(&trust);
             }
-            Err(TrustError::SameNumber(_)) => {}
+            // A CA that has just opened may not know the list in effect. Only then: later, two hosts would answer each
+            // other's merges for ever.
+            Err(TrustError::SameNumber(_)) => {
+                let is_new = self.was_ca_open != Some(true);
+                if let Some(other) = identity.trust().signed().filter(|other| is_new && *other != list) {
+                    self.merge(other);
+                }
+            }
             Err(error) => {
                 // The local CA is an old copy, and the cluster has a newer list.
                 tracing::warn!(%error, "the CA on this machine lags behind the cluster and is being updated");
@@ -391,7 +461,9 @@ impl<H: Host> Agent<H> {
 
     /// Applies a trust list before it is written, so that revocations do not wait for the disk.
     fn apply_trust(&mut self, trust: &Trust) {
+        let previous = self.identity();
         self.parts.credentials.change(|current| with_newer_trust(current, trust));
+        self.keep_superseded(previous.trust());
         log::trust_list(&self.identity());
         self.writes.on_identity_changed(None, Instant::now());
         self.notify_host();
@@ -417,6 +489,7 @@ impl<H: Host> Agent<H> {
         }
         let list = renewed.trust().signed().cloned();
         self.parts.credentials.change(|current| successor(current, renewed, now));
+        self.keep_superseded(previous.trust());
         let identity = self.identity();
         self.schedule = schedule(&identity, now, &mut self.rng).with_min_interval(now);
         (self.failure_logged, self.rejection_logged) = (false, false);
@@ -478,7 +551,8 @@ impl<H: Host> Agent<H> {
         let merge = self.pending_merge.as_ref().map(|_| now + MERGE_RETRY_INTERVAL);
         let recovery =
             (!self.is_renewing && now < self.recovery_backoff.due()).then(|| self.recovery_backoff.due());
-        let times = [self.writes.next_wake(), self.list_sync.next_wake(now), merge, recovery];
+        let retry = [self.offers.due(), self.resume_at].into_iter().filter(|at| now < *at).min();
+        let times = [self.writes.next_wake(), self.list_sync.next_wake(now), merge, recovery, retry];
         let soonest = times.into_iter().flatten().map(|time| time.saturating_duration_since(now)).min();
         soonest.map_or(renewal, |soonest| soonest.min(renewal)).clamp(SLEEP_MIN, SLEEP_MAX)
     }
@@ -509,7 +583,7 @@ fn schedule(identity: &Identity, now: SystemTime, rng: &mut StdRng) -> Schedule 
     Schedule::new(identity.renewal(), identity.holder().generation, identity.trust().issuing(), now, rng)
 }
 
-/// Waits for the local CA's next trust list. Returns `None` when the CA closes, and never completes without a CA.
+/// Waits for the local CA's next trust list. Returns `None` when its worker has ended, and never completes without a CA.
 async fn next_local_list(lists: &mut Option<watch::Receiver<Option<SignedTrust>>>) -> Option<SignedTrust> {
     let Some(lists) = lists else { return std::future::pending().await };
     loop {

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::SystemTime};
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{Clock, Credentials, Identity, IdentityError, Issued, PeerIdentity, Trust};
-use lineside_mesh::{Destination, Mesh};
+use lineside_mesh::{Destination, Enrolment, Mesh};
 use lineside_wire::{Enrolled, Fault, NodeId, RenewParams, SignedTrust, TrustStamp};
 use tokio::sync::watch;
 
@@ -37,20 +37,30 @@ pub trait Host: Send + 'static {
     /// Waits until the peers may have changed. Returns `false` if no more changes will follow. Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 
-    /// Reports that a new certificate or trust list is in effect, or that the local CA has closed. `has_key` is whether
-    /// this process is still a CA host.
+    /// Reports that a new certificate or trust list is in effect, or that the local CA has opened or closed. `has_key`
+    /// is whether this process is a CA host.
     fn adopted(&self, identity: &Identity, has_key: bool);
 
     /// Reports the outcome of a renewal attempt.
     fn tried(&self, is_renewed: bool);
 }
 
-/// The cluster's CA, if this process has its key.
+/// The cluster's CA in a process that can be a CA host.
 pub trait LocalAuthority: Send + Sync + 'static {
-    /// Returns whether the CA accepts requests. It closes when the cluster rotates to a key that this process lacks.
+    /// Returns whether the CA accepts requests. It opens when this process receives the key, and closes when the
+    /// cluster rotates to another one.
     fn is_open(&self) -> bool;
 
-    /// Subscribes to the trust lists that the CA signs. The channel closes with the CA.
+    /// Returns whether the CA was restored from a backup, and waits for [`Self::resume`].
+    fn is_held(&self) -> bool;
+
+    /// Queues the end of the hold, given the cluster's newest list. Does nothing if the CA's queue is full.
+    fn resume(&self, newest: SignedTrust);
+
+    /// Returns the CA as the service for joining machines.
+    fn enrolment(&self) -> Arc<dyn Enrolment>;
+
+    /// Subscribes to the trust lists that the CA signs. The last one is sent again when the CA opens or closes.
     fn lists(&self) -> watch::Receiver<Option<SignedTrust>>;
 
     /// Queues a list from another CA host for merging. Returns `false` if the CA's queue is full.
@@ -95,7 +105,7 @@ pub struct Parts<H> {
     pub mesh: Mesh,
     /// Persistent storage for the identity.
     pub store: Arc<dyn Store>,
-    /// The cluster's CA, if this process has its key.
+    /// The cluster's CA, if this process can be a CA host.
     pub authority: Option<Arc<dyn LocalAuthority>>,
     /// Addresses at which either side rejected the other's certificate.
     pub refusals: Refusals,

@@ -161,6 +161,12 @@ impl ListSync {
     }
 }
 
+/// Returns whether this process has heard of a peer's list, and no peer has a newer one than `own`.
+pub(crate) fn has_caught_up(own: TrustStamp, peers: &[Peer]) -> bool {
+    // Version 0: a remembered member that has not been met yet.
+    peers.iter().map(|peer| peer.trust.number).max().is_some_and(|newest| (1..=own.number).contains(&newest))
+}
+
 /// Inserts `stamp`, after clearing the set if it is full. Returns whether the stamp is new.
 fn insert_bounded(stamps: &mut BTreeSet<TrustStamp>, stamp: TrustStamp) -> bool {
     if stamps.len() >= STAMPS_MAX {
@@ -337,6 +343,16 @@ mod tests {
         assert_eq!(cluster.asks(), None);
         cluster.peers[0].trust = stamp(5, 52);
         assert_eq!(cluster.asks(), Some(1));
+    }
+
+    #[test]
+    fn catching_up_takes_a_peer_that_was_met_and_the_newest_list() {
+        let cases: [(&[u64], bool); 5] =
+            [(&[], false), (&[0], false), (&[4, 6], false), (&[0, 5], true), (&[4], true)];
+        for (versions, expected) in cases {
+            let cluster = Cluster::with(&Vec::from_iter(versions.iter().map(|version| stamp(*version, 1))));
+            assert_eq!(has_caught_up(cluster.own, &cluster.peers), expected, "{versions:?}");
+        }
     }
 
     #[test]

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use lineside_certs::{CertificateRequest, Identity, Issued};
+use lineside_certs::{CertificateRequest, Identity, Issued, roles};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
-use lineside_wire::{Empty, Enrolled, Fault, FaultCode, RenewParams, SignedTrust, decode_part, method};
-use serde::Serialize;
+use lineside_wire::{
+    Empty, Enrolled, Fault, FaultCode, PayloadBuilder, RenewParams, SignedTrust, TrustSignature, decode_part,
+    method,
+};
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::LocalAuthority;
@@ -29,6 +32,13 @@ const RETRY_AFTER_MS_MAX: u64 = 5_000;
 /// Maximum jitter as a fraction of the retry delay, so that members rejected together do not retry together.
 const RETRY_JITTER: f64 = 1.0;
 
+/// The params of `trust.merge`, whose payload is the list's document.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The list's signatures.
+    pub signatures: Vec<TrustSignature>,
+}
+
 /// Fetches a peer's current trust list, without verifying it.
 pub(crate) async fn fetch_trust_list(mesh: &Mesh, from: Destination) -> Result<SignedTrust, String> {
     let call = Outbound::new(method::TRUST_GET, Empty {});
@@ -36,6 +46,20 @@ pub(crate) async fn fetch_trust_list(mesh: &Mesh, from: Destination) -> Result<S
     let reply = response.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
     let reply = reply.map_err(|error| error.to_string())?;
     decode_part(&reply.result).map_err(|fault| fault.message)
+}
+
+/// Has a CA host merge the revocations of a superseded list.
+pub(crate) async fn offer(mesh: &Mesh, to: Destination, list: &SignedTrust) -> Result<(), String> {
+    // As the payload: a list can be longer than a request's document may be.
+    let mut payload = PayloadBuilder::new();
+    payload.push(list.document.to_vec().into());
+    let call = Outbound {
+        payload,
+        ..Outbound::new(roles::TRUST_MERGE, Offer { signatures: list.signatures.clone() })
+    };
+    let response = timeout(RENEW_TIMEOUT, mesh.call(to, call)).await;
+    let reply = response.map_err(|_| format!("no response within {RENEW_TIMEOUT:?}"))?;
+    reply.map(drop).map_err(|error| error.to_string())
 }
 
 /// Requests a new certificate from the local CA, if any, and then from each of `ca_hosts` in order.

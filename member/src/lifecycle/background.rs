@@ -64,13 +64,13 @@ impl RunningMember {
 
     /// Renews the certificate, and follows the cluster's trust lists.
     pub(super) fn follow_trust(&mut self, config: &Config, metrics: Arc<TrustMetrics>, refusals: Refusals) {
-        let authority = self.service.ca.clone();
+        let authority: Arc<dyn LocalAuthority> = Arc::new(self.service.ca.clone());
         let agent = Agent::new(lineside_trust::Parts {
             host: MemberHost::new(Arc::clone(&self.local), self.discovery.clone(), metrics),
             credentials: self.service.credentials.clone(),
             mesh: self.mesh.clone(),
             store: Arc::new(MemberStore::of(config)),
-            authority: authority.map(|ca| Arc::new(ca) as Arc<dyn LocalAuthority>),
+            authority: Some(authority),
             refusals,
             renews: true,
         });
@@ -164,12 +164,11 @@ impl RunningMember {
     }
 
     /// Tells people and programs how this member is: its problems, and keep-alives to systemd.
-    /// `authority` is why an authority that is here could not be read, `sharing` what is wrong with copied models.
-    pub(super) fn report(&mut self, authority: Option<String>, sharing: SharingProblem) {
+    /// `sharing` is what is wrong with copied models.
+    pub(super) fn report(&mut self, sharing: SharingProblem) {
         let ca = self.service.ca.clone();
         let engine = Arc::clone(&self.service.engine);
         let problems = Problems {
-            authority,
             ca,
             node: self.node.clone(),
             sharing,

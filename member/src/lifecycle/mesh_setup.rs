@@ -18,14 +18,14 @@ pub(super) fn listen(
     credentials: &Credentials,
     presence: &Arc<MemberPresence>,
     service: &Arc<MemberService>,
-    ca: Option<&CaHandle>,
+    ca: &CaHandle,
     addresses: AddressBook,
 ) -> Result<Mesh, MemberError> {
     let mesh_config =
         MeshConfig { timing: Timing::of_gossip(), addresses, ..MeshConfig::listening(config.member.listen) };
     let mesh = Mesh::bind(mesh_config, credentials.clone(), presence.clone(), service.clone())
         .map_err(|error| not_listening(&error))?;
-    if let Some(ca) = ca {
+    if ca.is_open() {
         mesh.set_enrolment(Some(Arc::new(ca.clone())));
     }
     Ok(mesh)

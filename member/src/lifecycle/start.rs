@@ -6,6 +6,7 @@ use lineside_certs::{Credentials, Identity};
 use lineside_discovery::Opened;
 use lineside_member_control::{
     authority::{
+        ca_key::LocalCa,
         ca_worker::CaHandle,
         https_certificate::manager::{self, HttpsCertificateManager},
         trust_metrics::TrustMetrics,
@@ -115,10 +116,10 @@ fn assemble(
     let shares = roles.node && models::shares(config);
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
-    let ca = authority.map(|authority| CaHandle::start(authority, &credentials, config)).transpose()?;
+    let ca = CaHandle::start(LocalCa { authority, problem }, &credentials, config)?;
     let seeds = [config.member.seeds.as_slice(), &seeds].concat();
     let opened = discovery_setup::open(config, &identity, seeds.clone())?;
-    let state = initial_state(config, roles, &identity, ca.is_some(), opened.epoch());
+    let state = initial_state(config, roles, &identity, ca.is_open(), opened.epoch());
     let base = Base {
         config,
         roles,
@@ -170,7 +171,7 @@ fn assemble(
     running.copy_jobs();
     running.share_budgets();
     running.run_stations();
-    running.report(problem, sharing);
+    running.report(sharing);
     running.follow_addresses(own, bound, addresses.clone());
     let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);
@@ -194,7 +195,7 @@ struct Base<'a> {
     options: &'a RunOptions,
     identity: &'a Identity,
     credentials: Credentials,
-    ca: Option<CaHandle>,
+    ca: CaHandle,
     skews: Arc<ClockSkews>,
     metrics: Arc<TrustMetrics>,
     local: Arc<LocalMember>,
@@ -237,14 +238,8 @@ impl Base<'_> {
         let Self { config, roles, identity, .. } = *self;
         let presence =
             Arc::new(MemberPresence { service: Arc::clone(service), skews: Arc::clone(&self.skews) });
-        let mesh = mesh_setup::listen(
-            config,
-            &self.credentials,
-            &presence,
-            service,
-            self.ca.as_ref(),
-            addresses.clone(),
-        )?;
+        let mesh =
+            mesh_setup::listen(config, &self.credentials, &presence, service, &self.ca, addresses.clone())?;
         let shard = ShardParts {
             credentials: self.credentials.clone(),
             presence,
@@ -312,7 +307,7 @@ impl Base<'_> {
             local: Arc::clone(&self.local),
             cluster_state: Arc::clone(&running.cluster_state),
             mesh: running.mesh.clone(),
-            ca: self.ca.clone(),
+            ca: Some(self.ca.clone()),
             settings: self.settings.subscribe(),
         };
         // First, because the manager tells the gateway whose keys are valid.

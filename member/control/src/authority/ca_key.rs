@@ -46,9 +46,11 @@ pub fn open(config: &Config, identity: &Identity) -> Result<LocalCa, MemberError
         );
         return Ok(LocalCa::default());
     }
-    if !authority.is_current() {
-        log_superseded();
-        return Ok(LocalCa::default());
+    let trust = identity.trust();
+    let has_missed_rotation =
+        authority.generation() < trust.issuing() && !trust.has_authority(&authority.fingerprint());
+    if !authority.is_current() || has_missed_rotation {
+        return Ok(LocalCa { authority: None, problem: Some(superseded()) });
     }
     Ok(LocalCa { authority: Some(authority.with_lifetimes(config.lifetimes())), problem: None })
 }
@@ -95,10 +97,10 @@ fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, Authorit
     }
 }
 
-/// Tells that the keys here sign no more.
-pub(crate) fn log_superseded() {
-    tracing::warn!(
-        "the CA key here no longer signs: it was rotated on another machine; copy the directory of the \
-         authority from there, or remove this one"
-    );
+/// Logs that the keys here sign no more, and returns that as this member's problem.
+pub(crate) fn superseded() -> String {
+    let problem = "the CA key here no longer signs, and this host lacks the new one: run `lineside certs add-host` \
+                   for it on the host that rotated, or delete its directory ca/ and restart it";
+    tracing::warn!("{problem}");
+    problem.to_owned()
 }

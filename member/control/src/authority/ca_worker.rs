@@ -1,7 +1,8 @@
-//! The worker of the cluster's certificate authority, on members with its key: joins and renewals, one after the other.
+//! The worker of the cluster's certificate authority: joins and renewals, one after the other.
 //!
 //! A thread of its own, because each response waits for the disk. It also looks twice a second whether a command on this
-//! machine changed the authority (a token, a revocation, a rotation), and tells the trust agent of the new list.
+//! machine changed the authority (a token, a revocation, a rotation), and tells the trust agent of the new list. On a member
+//! without the key it sleeps until that arrives.
 
 use std::{
     collections::BTreeSet,
@@ -9,6 +10,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel},
     },
     thread,
@@ -18,8 +20,8 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use futures_util::future::BoxFuture;
 use lineside_certs::{
-    Authority, AuthorityError, Clock, Credentials, Identity, JoinCertificates, JoinRefusal, PeerIdentity,
-    RenewRefusal, Subject, Token, TokenOrder,
+    Authority, AuthorityError, CA_HELD, Clock, Credentials, Identity, JoinCertificates, JoinRefusal,
+    PeerIdentity, RenewRefusal, Subject, Token, TokenOrder, TrustError,
 };
 use lineside_member_config::Config;
 use lineside_mesh::Enrolment;
@@ -32,7 +34,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::ca_key::{log_superseded, unreadable};
+use super::ca_key::{LocalCa, superseded, unreadable};
 use super::passphrase_guard::PassphraseGuard;
 use crate::error::{FailureKind, MemberError, OrFail as _};
 
@@ -80,6 +82,14 @@ enum Job {
     Merge {
         seen: Box<SignedTrust>,
     },
+    Resume {
+        newest: Box<SignedTrust>,
+    },
+    /// Work that stores and opens a CA, which takes the place of the present one.
+    Install {
+        work: Install,
+        answer: Answer<(bool, Option<String>)>,
+    },
     /// A token for one machine, and when it ends.
     Invite {
         order: TokenOrder,
@@ -95,6 +105,8 @@ enum Job {
 }
 
 type Work = Box<dyn FnOnce(&Authority, SystemTime) + Send>;
+
+type Install = Box<dyn FnOnce(SystemTime) -> Result<LocalCa, Fault> + Send>;
 
 type Answer<T = Enrolled> = oneshot::Sender<Result<T, Fault>>;
 
@@ -120,6 +132,17 @@ impl Drop for QueueSlot {
     }
 }
 
+/// What the worker tells its handles.
+#[derive(Default)]
+struct CaState {
+    is_open: AtomicBool,
+    is_held: AtomicBool,
+    /// Why the CA cannot be used: told once in the log, and to others for as long as it is so.
+    problem: ArcSwapOption<String>,
+    /// Why it cannot follow the cluster's trust list.
+    conflict: ArcSwapOption<String>,
+}
+
 /// Hands jobs to the worker; cheap to clone. The thread ends with the last one.
 #[derive(Clone)]
 pub struct CaHandle {
@@ -129,7 +152,8 @@ pub struct CaHandle {
     waiting_web: WaitingNodes,
     certificates: Arc<ArcSwap<JoinCertificates>>,
     lists: watch::Receiver<Option<SignedTrust>>,
-    problem: Arc<ArcSwapOption<String>>,
+    state: Arc<CaState>,
+    config: Arc<Config>,
     pub guard: PassphraseGuard,
 }
 
@@ -138,65 +162,102 @@ impl CaHandle {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(
-        authority: Authority,
-        credentials: &Credentials,
-        config: &Config,
-    ) -> Result<Self, MemberError> {
+    pub fn start(ca: LocalCa, credentials: &Credentials, config: &Config) -> Result<Self, MemberError> {
         let node = credentials.identity().node();
-        let opened = Self::open(authority, node, credentials.clock().clone());
-        opened.map(|ca| Self { guard: PassphraseGuard::new(config), ..ca }).or_fail(
+        let opened = Self::open(ca, node, credentials.clock().clone(), config);
+        opened.or_fail(
             FailureKind::Failed,
             "cannot start",
             "cannot create a thread: raise the system's limits",
         )
     }
 
-    fn open(authority: Authority, node: NodeId, clock: Clock) -> io::Result<Self> {
+    fn open(ca: LocalCa, node: NodeId, clock: Clock, config: &Config) -> io::Result<Self> {
+        let (handle, mut worker, jobs) = Self::new(ca, node, clock, config);
+        thread::Builder::new().name("lineside-authority".to_owned()).spawn(move || worker.run(&jobs))?;
+        Ok(handle)
+    }
+
+    fn new(ca: LocalCa, node: NodeId, clock: Clock, config: &Config) -> (Self, CaWorker, Receiver<Job>) {
         let (jobs, jobs_out) = sync_channel(JOBS_MAX);
         let (lists_in, lists) = watch::channel(None);
-        let certificates = Arc::<ArcSwap<JoinCertificates>>::default();
-        let problem = Arc::<ArcSwapOption<String>>::default();
+        let handle = Self {
+            jobs,
+            waiting: WaitingNodes::default(),
+            waiting_web: WaitingNodes::default(),
+            certificates: Arc::default(),
+            lists,
+            state: Arc::default(),
+            config: Arc::new(config.clone()),
+            guard: PassphraseGuard::new(config),
+        };
         let mut worker = CaWorker {
-            authority,
+            authority: None,
             node,
             clock,
             lists: lists_in,
-            certificates: Arc::clone(&certificates),
+            certificates: Arc::clone(&handle.certificates),
             version: None,
             refresh_at: Instant::now(),
-            problem: Arc::clone(&problem),
+            state: Arc::clone(&handle.state),
             missed: None,
         };
         // Before the first joiner can come.
-        worker.look();
-        thread::Builder::new().name("lineside-authority".to_owned()).spawn(move || worker.run(&jobs_out))?;
-        let waiting = WaitingNodes::default();
-        let waiting_web = WaitingNodes::default();
-        Ok(Self {
-            jobs,
-            waiting,
-            waiting_web,
-            certificates,
-            lists,
-            problem,
-            guard: PassphraseGuard::default(),
-        })
+        worker.adopt(ca);
+        (handle, worker, jobs_out)
     }
 
-    /// Told of every list that the authority signed. Closed when the worker has ended.
+    /// Told of every list that the authority signed, and of the last one again when it opens or closes.
     pub(crate) fn lists(&self) -> watch::Receiver<Option<SignedTrust>> {
         self.lists.clone()
     }
 
-    /// Whether the worker runs: it ends when the authority was rotated elsewhere, without the key here.
+    /// Whether the key is here that signs for the cluster.
     pub fn is_open(&self) -> bool {
-        self.lists.has_changed().is_ok()
+        self.state.is_open.load(Ordering::SeqCst) && self.lists.has_changed().is_ok()
     }
 
-    /// Why the authority on the disk cannot be read now; `None` when it can.
+    /// Whether the CA was restored, and has not resumed yet.
+    pub(crate) fn is_held(&self) -> bool {
+        self.state.is_held.load(Ordering::SeqCst)
+    }
+
+    /// What keeps the CA on this machine from its work.
     pub fn problem(&self) -> Option<String> {
-        self.problem.load().as_deref().cloned()
+        let problem = self.state.problem.load_full().or_else(|| self.state.conflict.load_full());
+        problem.as_deref().cloned().or_else(|| self.is_held().then(|| CA_HELD.to_owned()))
+    }
+
+    /// Ends the hold of a restored CA. Lost when the queue is full: it is told again.
+    pub(crate) fn resume(&self, newest: SignedTrust) {
+        let _full = self.jobs.try_send(Job::Resume { newest: Box::new(newest) });
+    }
+
+    /// Serves with the CA that `work` stores and opens. Responds whether that is open, and with its problem.
+    pub(super) fn install(
+        &self,
+        work: impl FnOnce(&Config, SystemTime) -> Result<LocalCa, Fault> + Send + 'static,
+    ) -> BoxFuture<'static, Result<(bool, Option<String>), Fault>> {
+        let config = Arc::clone(&self.config);
+        self.ask(|answer| Job::Install { work: Box::new(move |now| work(&config, now)), answer })
+    }
+
+    /// Does a member's work with the authority, in the one place that the member has in the queue.
+    pub(super) fn run_for<T: Send + 'static>(
+        &self,
+        node: NodeId,
+        work: impl FnOnce(&Authority, SystemTime) -> Result<T, Fault> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Fault>> {
+        let Some(place) = QueueSlot::take(&self.waiting, node) else {
+            return Box::pin(std::future::ready(Err(busy())));
+        };
+        self.ask(|answer| {
+            Job::Run(Box::new(move |authority, now| {
+                let result = work(authority, now);
+                drop(place);
+                let _gone = answer.send(result);
+            }))
+        })
     }
 
     /// Renews the certificate of a peer, or our own.
@@ -296,12 +357,13 @@ fn busy() -> Fault {
 }
 
 fn closed() -> Fault {
-    Fault::new(FaultCode::Unreachable, "this member no longer issues certificates; try another member")
+    Fault::new(FaultCode::Unreachable, "this member does not have the CA key; try a CA host")
 }
 
 /// Signs, on a thread of its own.
 struct CaWorker {
-    authority: Authority,
+    /// `None` while the key that signs is not here.
+    authority: Option<Authority>,
     node: NodeId,
     clock: Clock,
     lists: watch::Sender<Option<SignedTrust>>,
@@ -309,8 +371,7 @@ struct CaWorker {
     /// Of what is on the disk, when it was last looked at.
     version: Option<u64>,
     refresh_at: Instant,
-    /// Why the last look failed: told once in the log, and to others for as long as it is so.
-    problem: Arc<ArcSwapOption<String>>,
+    state: Arc<CaState>,
     /// A list of another holder that could not be written, and when to try again.
     missed: Option<(Box<SignedTrust>, Instant)>,
 }
@@ -318,20 +379,40 @@ struct CaWorker {
 impl CaWorker {
     fn run(&mut self, jobs: &Receiver<Job>) {
         loop {
-            match jobs.recv_timeout(LOOK_EVERY) {
+            let job = match self.authority {
+                Some(_) => jobs.recv_timeout(LOOK_EVERY),
+                None => jobs.recv().map_err(RecvTimeoutError::from),
+            };
+            match job {
                 Ok(job) => self.work(job),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             self.merge_missed();
-            if !self.look() {
-                return;
-            }
+            self.look();
         }
+    }
+
+    /// Serves with this CA from now on, or with none.
+    fn adopt(&mut self, LocalCa { authority, problem }: LocalCa) {
+        (self.authority, self.version) = (authority, None);
+        self.state.problem.store(problem.map(Arc::new));
+        self.state.conflict.store(None);
+        self.look();
     }
 
     fn work(&mut self, job: Job) {
         let now = self.clock.now();
+        if let Job::Install { work, answer } = job {
+            let installed = work(now).map(|ca| {
+                self.adopt(ca);
+                (self.authority.is_some(), self.state.problem.load_full().as_deref().cloned())
+            });
+            let _gone = answer.send(installed);
+            return;
+        }
+        // Dropping a job tells its caller that the key is not here.
+        let Some(authority) = &self.authority else { return };
         match job {
             // Whoever waited too long has gone, after a disk that hung, say: no token is used up and no certificate
             // made for nobody. Who goes later has lost nothing: a joiner that comes again gets the same.
@@ -341,40 +422,46 @@ impl CaWorker {
             | Job::Web { answer, .. }
                 if answer.is_closed() => {}
             Job::Join { params, exporter, remote, answer } => {
-                let joined = self.authority.join(&params, &exporter, &remote.ip().to_string(), now);
+                let joined = authority.join(&params, &exporter, &remote.ip().to_string(), now);
                 let _gone = answer.send(joined.map_err(|refusal| join_fault(&refusal)));
             }
             Job::RenewExpired { params, exporter, remote, answer } => {
                 let from = remote.ip().to_string();
-                let renewed = self.authority.renew_expired(&params, &exporter, &from, now);
+                let renewed = authority.renew_expired(&params, &exporter, &from, now);
                 let _gone = answer.send(renewed.map_err(|refusal| renew_fault(&refusal)));
             }
             Job::Renew { peer, params, answer, _place } => {
-                let renewed = self.authority.renew(&peer, &params, now);
+                let renewed = authority.renew(&peer, &params, now);
                 let _gone = answer.send(renewed.map_err(|refusal| renew_fault(&refusal)));
             }
             Job::Web { peer, params, answer, _place } => {
-                let issued = self.authority.web(&peer, &params, now);
+                let issued = authority.web(&peer, &params, now);
                 let _gone = answer.send(issued.map_err(|refusal| renew_fault(&refusal)));
             }
             Job::Merge { seen } => self.merge(seen),
-            Job::Run(work) => work(&self.authority, now),
+            Job::Resume { newest } => {
+                let conflict = authority.resume(Some(&newest), now).err();
+                let conflict = conflict.map(|error| format!("its restored CA cannot resume: {error}"));
+                self.state.conflict.store(conflict.map(Arc::new));
+            }
+            Job::Install { .. } => unreachable!("it was handled above"),
+            Job::Run(work) => work(authority, now),
             Job::Invite { answer, .. } if answer.is_closed() => {}
             Job::Invite { order, answer } => {
-                let token = self.authority.create_token(&order, now);
+                let token = authority.create_token(&order, now);
                 let ends = now + order.lifetime;
                 let _gone =
                     answer.send(token.map(|token| (token, ends)).map_err(|error| order_fault(&error)));
             }
             Job::Admin { answer, .. } if answer.is_closed() => {}
             Job::Admin { name, answer } => {
-                let _gone = answer.send(self.admin(name, now));
+                let _gone = answer.send(self.admin(authority, name, now));
             }
         }
     }
 
-    fn admin(&self, name: String, now: SystemTime) -> Result<Credentials, Fault> {
-        let issued = self.authority.issue(&Subject::new(Role::Admin, name), now);
+    fn admin(&self, authority: &Authority, name: String, now: SystemTime) -> Result<Credentials, Fault> {
+        let issued = authority.issue(&Subject::new(Role::Admin, name), now);
         let issued = issued.map_err(|error| order_fault(&error))?;
         let identity = Identity::of(&issued);
         let broken = |_| Fault::new(FaultCode::Internal, "the CA issued a certificate that cannot be used");
@@ -384,11 +471,15 @@ impl CaWorker {
     fn merge(&mut self, seen: Box<SignedTrust>) {
         // One that comes later holds what this one did: their numbers grow.
         self.missed = None;
-        match self.authority.merge(&seen, self.clock.now()) {
+        let Some(authority) = &self.authority else { return };
+        match authority.merge(&seen, self.clock.now()) {
             Ok(true) => tracing::info!("merged changes from another CA host"),
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(%error, "a trust list from another CA host was not accepted");
+                if let AuthorityError::Trust(TrustError::OtherAuthority(_)) = error {
+                    self.state.conflict.store(Some(Arc::new(error.to_string())));
+                }
                 if let AuthorityError::File { .. } | AuthorityError::Busy(_) = error {
                     self.missed = Some((seen, Instant::now() + MERGE_EVERY));
                 }
@@ -402,38 +493,45 @@ impl CaWorker {
         }
     }
 
-    /// Looks for changes on the disk; false when the worker has to end.
-    fn look(&mut self) -> bool {
-        let version = self.authority.disk_version();
-        let is_new = self.version != Some(version);
-        let now = Instant::now();
-        if !is_new && now < self.refresh_at {
-            return true;
+    /// Looks for changes on the disk, and tells the trust agent if the CA has opened or closed.
+    fn look(&mut self) {
+        self.refresh();
+        if self.authority.take_if(|authority| !authority.is_current()).is_some() {
+            self.state.problem.store(Some(Arc::new(superseded())));
         }
-        match self.publish() {
+        let is_open = self.authority.is_some();
+        self.state.is_held.store(self.authority.as_ref().is_some_and(Authority::is_held), Ordering::SeqCst);
+        if self.state.is_open.swap(is_open, Ordering::SeqCst) != is_open {
+            self.lists.send_modify(|_| {});
+        }
+    }
+
+    fn refresh(&mut self) {
+        let Some(authority) = &self.authority else { return };
+        let version = authority.disk_version();
+        let now = Instant::now();
+        if self.version == Some(version) && now < self.refresh_at {
+            return;
+        }
+        match self.publish(authority) {
             Ok(()) => {
                 self.version = Some(version);
                 self.refresh_at = now + CERTIFICATES_EVERY;
-                if self.problem.swap(None).is_some() {
+                if self.state.problem.swap(None).is_some() {
                     tracing::info!("the CA on this machine can be read again");
                 }
             }
             Err(error) => {
-                if self.problem.swap(Some(Arc::new(unreadable(&error)))).is_none() {
+                if self.state.problem.swap(Some(Arc::new(unreadable(&error)))).is_none() {
                     tracing::warn!(%error, "the CA on this machine cannot be read, trying again");
                 }
             }
         }
-        if !self.authority.is_current() {
-            log_superseded();
-            return false;
-        }
-        true
     }
 
-    fn publish(&mut self) -> Result<(), AuthorityError> {
-        let list = self.authority.trust()?;
-        let certificates = self.authority.join_certificates(self.node, self.clock.now())?;
+    fn publish(&self, authority: &Authority) -> Result<(), AuthorityError> {
+        let list = authority.trust()?;
+        let certificates = authority.join_certificates(self.node, self.clock.now())?;
         self.certificates.store(Arc::new(certificates));
         self.lists.send_if_modified(|told| {
             let is_new = told.as_ref() != Some(&list);
@@ -460,7 +558,7 @@ fn join_fault(refusal: &JoinRefusal) -> Fault {
     }
 }
 
-fn renew_fault(refusal: &RenewRefusal) -> Fault {
+pub(super) fn renew_fault(refusal: &RenewRefusal) -> Fault {
     match refusal {
         RenewRefusal::Revoked
         | RenewRefusal::InDoubt
@@ -477,6 +575,7 @@ fn renew_fault(refusal: &RenewRefusal) -> Fault {
 /// What an operator has asked for, and did not get. It may be a name that cannot be used.
 fn order_fault(error: &AuthorityError) -> Fault {
     match error {
+        error if error.is_held() => Fault::new(FaultCode::InvalidRequest, CA_HELD),
         AuthorityError::File { .. } | AuthorityError::Busy(_) => cannot(error),
         error => Fault::new(FaultCode::InvalidParams, error.to_string()),
     }

@@ -3,8 +3,10 @@
 
 pub mod ca_key;
 pub mod ca_worker;
+pub mod hosts;
 pub mod https_certificate;
 pub mod login;
 pub mod passphrase_guard;
+pub mod restore;
 pub mod trust_agent;
 pub mod trust_metrics;

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use lineside_certs::{Clock, IDENTITY_DIRECTORY, Identity, IdentityError, Issued, PeerIdentity, Trust};
 use lineside_discovery::{ClusterView, Discovery};
 use lineside_member_config::Config;
+use lineside_mesh::Enrolment;
 use lineside_trust::{Host, LocalAuthority, Peer, Store};
 use lineside_wire::{Enrolled, Fault, RenewParams, SignedTrust};
 use tokio::sync::watch;
@@ -63,6 +64,18 @@ impl Host for MemberHost {
 impl LocalAuthority for CaHandle {
     fn is_open(&self) -> bool {
         Self::is_open(self)
+    }
+
+    fn is_held(&self) -> bool {
+        Self::is_held(self)
+    }
+
+    fn resume(&self, newest: SignedTrust) {
+        Self::resume(self, newest);
+    }
+
+    fn enrolment(&self) -> Arc<dyn Enrolment> {
+        Arc::new(self.clone())
     }
 
     fn lists(&self) -> watch::Receiver<Option<SignedTrust>> {

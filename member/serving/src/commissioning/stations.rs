@@ -51,7 +51,7 @@ pub(super) struct Stations {
     directory: Arc<Directory>,
     settings: SettingsRpc,
     shared: Arc<Shared>,
-    ca: Option<CaHandle>,
+    ca: CaHandle,
     /// With the time at which it connected.
     admin: Mutex<Option<(Instant, Client)>>,
     files: FileWorker,
@@ -164,13 +164,13 @@ impl Stations {
     async fn authority(&self, engineer: &Engineer) -> Result<&CaHandle, Fault> {
         let denied = |text: String| Err(Fault::new(FaultCode::PermissionDenied, text));
         let locked = "the CA key has a passphrase, and signs no settings without it";
-        if let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) {
-            if !engineer.has_passphrase && ca.guard.is_locked().await {
+        if self.ca.is_open() {
+            if !engineer.has_passphrase && self.ca.guard.is_locked().await {
                 return denied(format!(
                     "{locked}: log in with `lineside login --role engineer --ask-passphrase`"
                 ));
             }
-            return Ok(ca);
+            return Ok(&self.ca);
         }
         let key = self.directory.config().data_dir().join(AUTHORITY_DIRECTORY);
         if self

@@ -21,7 +21,7 @@ use crate::rpc::service::MemberService;
 #[derive(Clone)]
 pub(crate) struct Operators {
     own: OperatorRpc,
-    ca: Option<CaHandle>,
+    ca: CaHandle,
 }
 
 impl Operators {
@@ -31,7 +31,7 @@ impl Operators {
 
     /// The CA, if its key is here.
     pub(crate) fn open_ca(&self) -> Option<&CaHandle> {
-        self.ca.as_ref().filter(|ca| ca.is_open())
+        self.ca.is_open().then_some(&self.ca)
     }
 
     /// Has a member carry out an order that `by` gives.

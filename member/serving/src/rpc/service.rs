@@ -27,7 +27,7 @@ use lineside_certs::{Credentials, roles};
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_member_control::{
-    authority::{ca_worker::CaHandle, login},
+    authority::{ca_worker::CaHandle, hosts, login},
     cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     cordon::OperatorRpc,
     models::PieceServer,
@@ -60,8 +60,8 @@ pub struct MemberService {
     pub local: Arc<LocalMember>,
     pub node: Option<Arc<NodeService>>,
     pub credentials: Credentials,
-    /// The authority's, where its key is here.
-    pub ca: Option<CaHandle>,
+    /// Open while the CA's key is here.
+    pub ca: CaHandle,
     pub operators: OperatorRpc,
     pub settings: SettingsRpc,
     /// Gives models to other members, where this one shares them.
@@ -101,10 +101,14 @@ impl Service for MemberService {
                 None => refuse(call, &starting()),
             },
             roles::LOGIN_CREATE => {
-                login::serve(call, self.local.state(), self.gateway.get().cloned(), self.ca.clone())
+                let ca = self.ca.is_open().then(|| self.ca.clone());
+                login::serve(call, self.local.state(), self.gateway.get().cloned(), ca)
             }
             method::TRUST_GET => self.trust(call),
             method::CERTS_RENEW | method::CERTS_WEB => self.issue(call),
+            roles::CERTS_HOST | roles::CERTS_REPLACE | roles::TRUST_MERGE => {
+                hosts::serve(call, &self.ca, self.credentials.identity())
+            }
             roles::LOG => self.log(call),
             method::MEMBER_DRAIN | method::MEMBER_CORDON | method::MEMBER_UNDRAIN => {
                 let local = self.local.state();
@@ -203,7 +207,7 @@ impl MemberService {
         local: Arc<LocalMember>,
         node: Option<Arc<NodeService>>,
         credentials: Credentials,
-        ca: Option<CaHandle>,
+        ca: CaHandle,
         operators: OperatorRpc,
         settings: SettingsRpc,
         pieces: Option<Arc<PieceServer>>,
@@ -243,10 +247,11 @@ impl MemberService {
 
     /// The authority issues for whoever the connection's certificate says that it is.
     fn issue(&self, call: Incoming) -> Served {
-        let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
+        let ca = &self.ca;
+        if !ca.is_open() {
             let text = "this member does not have the CA key; try a CA host";
             return refuse(call, &Fault::new(FaultCode::Unreachable, text));
-        };
+        }
         let peer = call.peer.as_ref().clone();
         let issued: Result<BoxFuture<'static, Result<Enrolled, Fault>>, Fault> = match call.method.as_str() {
             method::CERTS_WEB => decode_part(&call.params).map(|params| ca.web(peer, params)),

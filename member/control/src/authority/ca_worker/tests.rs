@@ -28,44 +28,24 @@ fn peer(n: u8) -> PeerIdentity {
 
 /// A handle and its worker, which does not run yet.
 fn handle_and_worker(directory: &std::path::Path) -> (CaHandle, CaWorker, Receiver<Job>) {
-    let authority = Authority::create(directory, "floor", wall_clock());
-    let (jobs, jobs_out) = sync_channel(JOBS_MAX);
-    let (lists_in, lists) = watch::channel(None);
-    let certificates = Arc::<ArcSwap<JoinCertificates>>::default();
-    let problem = Arc::<ArcSwapOption<String>>::default();
-    let worker = CaWorker {
-        authority: authority.expect("a fresh directory"),
-        node: NodeId::from_bytes([1; 16]),
-        clock: Clock::system(),
-        lists: lists_in,
-        certificates: Arc::clone(&certificates),
-        version: None,
-        refresh_at: Instant::now(),
-        problem: Arc::clone(&problem),
-        missed: None,
-    };
-    let waiting = WaitingNodes::default();
-    let waiting_web = WaitingNodes::default();
-    (
-        CaHandle {
-            jobs,
-            waiting,
-            waiting_web,
-            certificates,
-            lists,
-            problem,
-            guard: PassphraseGuard::default(),
-        },
-        worker,
-        jobs_out,
-    )
+    let authority = Authority::create(directory, "floor", wall_clock()).expect("a fresh directory");
+    handle_of(Some(authority))
+}
+
+fn handle_of(authority: Option<Authority>) -> (CaHandle, CaWorker, Receiver<Job>) {
+    let ca = LocalCa { authority, problem: None };
+    CaHandle::new(ca, NodeId::from_bytes([1; 16]), Clock::system(), &Config::default())
+}
+
+fn authority(worker: &CaWorker) -> &Authority {
+    worker.authority.as_ref().expect("the key is here")
 }
 
 #[tokio::test]
 async fn nothing_is_signed_for_those_who_gave_up_waiting() {
     let home = tempfile::tempdir().expect("a directory");
     let (ca, mut worker, jobs) = handle_and_worker(&home.path().join("ca"));
-    let cluster = worker.authority.cluster();
+    let cluster = authority(&worker).cluster();
     let request = lineside_certs::CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
     let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
@@ -76,14 +56,14 @@ async fn nothing_is_signed_for_those_who_gave_up_waiting() {
         worker.work(job);
     }
     waiting.await.expect("whoever waits is served");
-    assert_eq!(worker.authority.issued().expect("the disk works").len(), 1);
+    assert_eq!(authority(&worker).issued().expect("the disk works").len(), 1);
 }
 
 #[tokio::test]
 async fn a_member_gets_a_certificate_for_https_while_it_waits_for_its_own() {
     let home = tempfile::tempdir().expect("a directory");
     let (ca, mut worker, jobs) = handle_and_worker(&home.path().join("ca"));
-    let peer = PeerIdentity { cluster: worker.authority.cluster(), ..peer(1) };
+    let peer = PeerIdentity { cluster: authority(&worker).cluster(), ..peer(1) };
     let csr = lineside_certs::CertificateRequest::new().csr().to_vec();
     let web = |name: &str| {
         ca.web(peer.clone(), WebParams { csr: csr.clone().into(), names: vec![name.to_owned()] })
@@ -110,7 +90,9 @@ async fn a_disk_that_hangs_has_those_in_the_queue_wait_and_nobody_else() {
     let authority = Authority::create(&directory, "floor", wall_clock());
     let authority = authority.expect("a fresh directory");
     let cluster = authority.cluster();
-    let ca = CaHandle::open(authority, NodeId::from_bytes([1; 16]), Clock::system()).expect("a thread");
+    let local = LocalCa { authority: Some(authority), problem: None };
+    let ca = CaHandle::open(local, NodeId::from_bytes([1; 16]), Clock::system(), &Config::default());
+    let ca = ca.expect("a thread");
     let request = lineside_certs::CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
     let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
@@ -155,7 +137,7 @@ fn what_another_holder_changed_is_taken_in_once_the_disk_has_room_again() {
     std::fs::rename(&audit, &aside).expect("writable");
     std::fs::create_dir(&audit).expect("writable");
     worker.merge(Box::new(told.clone()));
-    assert!(worker.missed.is_some() && worker.authority.trust().expect("readable") != told);
+    assert!(worker.missed.is_some() && authority(&worker).trust().expect("readable") != told);
     std::fs::remove_dir(&audit).expect("it is empty");
     std::fs::rename(&aside, &audit).expect("writable");
     worker.merge_missed();
@@ -163,45 +145,58 @@ fn what_another_holder_changed_is_taken_in_once_the_disk_has_room_again() {
     worker.missed.as_mut().expect("it was missed").1 = Instant::now();
     worker.merge_missed();
     assert!(worker.missed.is_none());
-    assert_eq!(worker.authority.trust().expect("readable"), told);
+    assert_eq!(authority(&worker).trust().expect("readable"), told);
 }
 
 #[test]
 fn an_authority_that_cannot_be_read_is_a_problem_for_as_long() {
     let home = tempfile::tempdir().expect("a directory");
     let (ca, mut worker, _jobs) = handle_and_worker(home.path());
-    assert!(worker.look() && ca.problem().is_none());
+    worker.look();
+    assert!(ca.is_open() && ca.problem().is_none());
     let registry = home.path().join("registry.json");
     let aside = home.path().join("aside");
     std::fs::rename(&registry, &aside).expect("writable");
-    assert!(worker.look(), "it serves on, for when it is back");
+    worker.look();
+    assert!(ca.is_open(), "it serves on, for when it is back");
     assert!(ca.problem().is_some_and(|problem| problem.contains("registry.json")), "{:?}", ca.problem());
     std::fs::rename(&aside, &registry).expect("writable");
-    assert!(worker.look() && ca.problem().is_none());
+    worker.look();
+    assert!(ca.is_open() && ca.problem().is_none());
 }
 
 #[tokio::test]
 async fn a_full_desk_says_busy_at_once_and_a_closed_one_says_so() {
-    let (jobs, jobs_out) = sync_channel(1);
-    let (lists_in, lists) = watch::channel(None);
-    let waiting = WaitingNodes::default();
-    let waiting_web = WaitingNodes::default();
-    let problem = Arc::default();
-    let ca = CaHandle {
-        jobs,
-        waiting,
-        waiting_web,
-        certificates: Arc::default(),
-        lists,
-        problem,
-        guard: PassphraseGuard::default(),
-    };
+    let home = tempfile::tempdir().expect("a directory");
+    let (ca, worker, jobs) = handle_and_worker(&home.path().join("ca"));
     let ask = |n| ca.renew(peer(n), RenewParams { csr: Vec::new().into() });
-    let waiting = ask(1);
-    assert_eq!(ask(2).await.expect_err("one job fills it").code, FaultCode::Busy);
+    let waiting: Vec<_> = (1..).take(JOBS_MAX).map(ask).collect();
+    assert_eq!(ask(20).await.expect_err("the queue is full").code, FaultCode::Busy);
     assert!(ca.is_open());
-    drop((jobs_out, lists_in));
-    assert_eq!(waiting.await.expect_err("nobody works").code, FaultCode::Unreachable);
-    assert_eq!(ask(3).await.expect_err("nobody works").code, FaultCode::Unreachable);
+    drop((jobs, worker));
+    for answer in waiting {
+        assert_eq!(answer.await.expect_err("nobody works").code, FaultCode::Unreachable);
+    }
+    assert_eq!(ask(21).await.expect_err("nobody works").code, FaultCode::Unreachable);
     assert!(!ca.is_open());
+}
+
+#[tokio::test]
+async fn a_member_without_the_key_opens_when_it_arrives() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (ca, mut worker, jobs) = handle_of(None);
+    let early = ca.admin("press".to_owned());
+    let directory = home.path().join("ca");
+    let installed = ca.install(move |_, now| {
+        Ok(LocalCa { authority: Authority::create(&directory, "floor", now).ok(), problem: None })
+    });
+    let late = ca.admin("press".to_owned());
+    assert!(!ca.is_open());
+    while let Ok(job) = jobs.try_recv() {
+        worker.work(job);
+    }
+    assert_eq!(early.await.expect_err("no key yet").code, FaultCode::Unreachable);
+    assert_eq!(installed.await.expect("it is stored"), (true, None));
+    late.await.expect("the key is here");
+    assert!(ca.is_open() && ca.lists().borrow().is_some());
 }
