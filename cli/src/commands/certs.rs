@@ -5,6 +5,7 @@
 
 mod audit;
 mod confirm;
+mod hosts;
 mod join;
 mod letter;
 pub(super) mod local_authority;
@@ -53,6 +54,10 @@ pub(crate) enum Certs {
     /// List the issued certificates
     #[command(visible_alias = "list")]
     Issued(revoke::IssuedArgs),
+    /// Make another member a CA host, or send it the key after a rotation
+    AddHost(WithFormat<hosts::AddHostArgs>),
+    /// Let a restored CA sign again although no other member has survived
+    Resume(WithFormat<local_authority::AuthorityArgs>),
     /// Replace the CA with a new one
     #[command(subcommand)]
     RotateCa(rotate::RotateCommand),
@@ -79,6 +84,8 @@ impl Certs {
             Self::Install(WithFormat { args, format }) => args.run(format.output),
             Self::Revoke(WithFormat { args, format }) => args.run(format.output),
             Self::Issued(args) => args.run(),
+            Self::AddHost(WithFormat { args, format }) => args.run(format.output),
+            Self::Resume(WithFormat { args, format }) => hosts::resume(args, format.output),
             Self::RotateCa(command) => command.run(),
             Self::Passphrase(WithFormat { args, format }) => args.run(format.output),
             Self::Audit(WithFormat { args, format }) => args.run(format.output),

@@ -353,7 +353,11 @@ pub(crate) async fn members(client: &Client) -> Result<MembersResult, Failure> {
 
 /// The members that are meant by a name or by the beginning of an id.
 pub(crate) fn select<'a>(rows: &'a [MemberRow], wanted: &str) -> Result<&'a MemberRow, Failure> {
-    let named: Vec<_> = rows.iter().filter(|row| row.name == wanted).collect();
+    let mut named: Vec<_> = rows.iter().filter(|row| row.name == wanted).collect();
+    // A replacement has the name of the revoked machine.
+    if named.iter().any(|row| row.state != "revoked") {
+        named.retain(|row| row.state != "revoked");
+    }
     let by_id = || rows.iter().filter(|row| row.node.to_string().starts_with(wanted)).collect();
     let found: Vec<&MemberRow> = if named.is_empty() && !wanted.is_empty() { by_id() } else { named };
     match found[..] {

@@ -1,6 +1,7 @@
 //! Stories of whole clusters: real processes of the `lineside` binary, real certificates, real models.
 
 mod budgets;
+mod ca_hosts;
 mod clocks;
 mod cluster_limits;
 mod commands;

@@ -113,6 +113,7 @@ pub(crate) fn seconds(at: SystemTime) -> u64 {
 /// Why the authority cannot be used or changed, as the end of a command.
 pub(crate) fn unusable_authority(what: &str, error: &AuthorityError) -> Failure {
     let remedy = match error {
+        error if error.is_held() => SAYS_ITSELF,
         AuthorityError::File { .. } => {
             "nothing was changed; free disk space, and check that the files belong to this user and are \
              writable"

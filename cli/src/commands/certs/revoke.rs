@@ -68,7 +68,8 @@ impl RevokeArgs {
         let what = format!("cannot revoke {:?}", self.what);
         let ca = self.ca.open(&what)?;
         let fail = |error| unusable_authority(&what, &error);
-        let rows = ca.authority.issued().map_err(fail)?;
+        let mut rows = ca.authority.issued().map_err(fail)?;
+        rows.extend(super::hosts::admitted_elsewhere(&ca.config, &rows));
         let meant = meant(&rows, &self.what, seconds(ca.now));
         if !self.force {
             check_own(ca.own().as_ref(), &meant, &what)?;
@@ -119,7 +120,7 @@ fn unknown(what: &str, is_id: bool) -> Failure {
         "`lineside certs issued` lists them; --force revokes it anyway, as a node and as a serial number"
     } else {
         "`lineside certs issued` lists them; pass a name, id, id prefix or serial number; to revoke a \
-         machine that another CA host admitted, pass its full id (`lineside members -o json`) and --force"
+         client or admin of another CA host, pass its full id and --force"
     };
     Failure::new(Exit::Failure, what, "no certificate that was issued here matches it", remedy)
 }
@@ -197,7 +198,7 @@ fn told(head: &str, ended: &[IssuedRow], now: u64) -> String {
         text.push_str(&format!("  ended: {}\n", row.replace(|c: char| c.is_control(), "?")));
     }
     if ended.is_empty() {
-        text.push_str("  it had no valid certificate\n");
+        text.push_str("  it had no valid certificate from this CA host\n");
     }
     text
 }

@@ -88,7 +88,8 @@ fn start(args: AuthorityArgs, format: Format) -> Outcome {
     format.write(text, &facts(&ca)?)?;
     output::note(format_args!(
         "\nMembers renew automatically within minutes, or when they come back.\nBack up {} again: your \
-         backup lacks the new key.\nThen: lineside certs rotate-ca status{flag}, and finish",
+         backup lacks the new key.\nSend it to each other CA host: lineside certs add-host NAME{flag}\n\
+         Then: lineside certs rotate-ca status{flag}, and finish",
         ca.directory().display(),
         flag = ca.config.data_dir_flag(),
     ));
