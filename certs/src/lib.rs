@@ -129,7 +129,7 @@ pub use identity::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
 /// The files of all this.
 pub use lineside_disk as disk;
 pub use names::{parse_member_uri, server_name_of, server_name_of_any_member};
-pub use passphrase::{PassphraseFileError, read_passphrase};
+pub use passphrase::{DataKey, PassphraseFileError, SealError, read_passphrase};
 pub use peer::{PeerIdentity, peer_identity};
 pub use refusal::Refusal;
 pub use renewal::{Alarm, Renewal};

@@ -3,6 +3,7 @@
 //! Argon2id (RFC 9106) makes a key of the passphrase, AES-256-GCM seals with it. Every file has its own salt, so a key is
 //! used for one message only.
 
+mod data_key;
 mod file;
 
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -13,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::encoding::base64;
 
+pub use data_key::DataKey;
 pub use file::{PassphraseFileError, read_passphrase};
 
 /// Shortest passphrase, in characters. Each guess costs an attacker [`MEMORY_KIB`]; below eight even that is soon done.
@@ -33,8 +35,8 @@ const PASSES_MAX: u32 = 4 * PASSES;
 
 /// Why a sealed key cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SealError {
-    /// It is not what [`seal`] wrote.
+pub enum SealError {
+    /// It is not what was written.
     #[error("{0}")]
     Damaged(String),
     /// A later release sealed it.

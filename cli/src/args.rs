@@ -82,6 +82,10 @@ enum Command {
     /// Send work to a cordoned node again (alias: undrain)
     #[command(visible_alias = "undrain")]
     Uncordon(commands::drain::UncordonArgs),
+    /// Back up this machine's member into a directory, or list and verify its backups
+    Backup(commands::backup::BackupArgs),
+    /// Replace a lost machine from its backup
+    Restore(commands::backup::restore::RestoreArgs),
     /// Create, list and revoke API keys
     #[command(subcommand)]
     Keys(commands::keys::KeysCommand),
@@ -225,6 +229,8 @@ impl Cli {
             Command::Drain(args) => args.run(),
             Command::Cordon(args) => args.run(),
             Command::Uncordon(args) => args.run(),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
             Command::Torture(args) => commands::torture::run(args),
             Command::Bench(command) => command.run(),
             Command::Ping(args) => args.run(),

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
@@ -41,7 +41,8 @@ use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::run::JobRun;
 use lineside_gateway_records as records;
 use lineside_gateway_rpc::{commissioning, dependents, manage, methods, services::Shard, socket, stations};
-use lineside_wire::FaultCode;
+use lineside_wire::{FaultCode, wall_clock};
+use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -450,6 +451,11 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             }
             if let Some(records) = shard.services.records() {
                 records.register_metrics(&mut others);
+            }
+            if let Some(time) = shard.cluster.backup_time() {
+                let now = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+                let age = ConstGauge::new(now.saturating_sub(time).cast_signed());
+                others.register("lineside_backup_age_seconds", "Age of this member's newest backup", age);
             }
             let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, others);
             if metrics::wants_plain(&head.headers) {

@@ -42,6 +42,7 @@
 pub(crate) mod health;
 pub(crate) mod problems;
 
+mod backup;
 mod lifecycle;
 
 use lineside_certs::Token;
@@ -82,6 +83,7 @@ pub use self::lifecycle::{
     bootstrap::IdentityOrigin, node_setup::trial, started::Started, stop::Shutdown, stop_signals::Stop,
     systemd_notify::SystemdNotifier,
 };
+pub use backup::{Restore, Restored, backup_sources};
 pub use lifecycle::options::{OnStarted, RunOptions};
 
 /// What this machine is after [`join`].

@@ -1,7 +1,7 @@
 //! The examples in the help of the main commands. `infer`, `run` and `jobs` have their own, with quotes and comments.
 
 /// Each is shown by the command that its words name, and by those above it.
-const EXAMPLES: [&str; 19] = [
+const EXAMPLES: [&str; 22] = [
     "up --models ./models",
     "node --models ./models --seed 10.0.0.5",
     "gateway --http 0.0.0.0:8080",
@@ -21,6 +21,9 @@ const EXAMPLES: [&str; 19] = [
     "login",
     "explain 17",
     "drain edge-2",
+    "backup /mnt/nas/press",
+    "backup verify /mnt/nas/press",
+    "restore /mnt/nas/press",
 ];
 
 pub(super) fn added_to(command: clap::Command) -> clap::Command {

@@ -1,5 +1,6 @@
 //! The commands, one file each: read arguments, call a crate, write the result.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cameras;
 pub(crate) mod certs;

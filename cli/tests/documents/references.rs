@@ -22,7 +22,7 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
-    ("members", "degraded diagnostics member node_ clock_ gossip_ discovery_"),
+    ("members", "degraded diagnostics member node_ clock_ gossip_ discovery_ backup_"),
     ("certificates", "certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
     ("stations", "station_"),
@@ -215,13 +215,14 @@ fn all_metrics() -> String {
     for command in [
         "lineside up --config ~/all.toml --models models/repository",
         "$(lineside token create) --name weld --data-dir ~/weld --listen 0.0.0.0:7444 --http 0.0.0.0:8081",
+        "(umask 077; echo four plain words > ~/passphrase); lineside backup ~/backups --passphrase-file ~/passphrase",
         "curl -sf -F image=@models/samples/surface-defects/ok-00.png http://localhost:8080/v2/models/surface-defects/predict",
     ] {
         shell.run(command);
     }
     shell.run(
         "curl -sf http://localhost:8080/metrics > ~/metrics
-         for late in clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up; do
+         for late in backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up; do
              grep -q ^lineside_$late ~/metrics
          done
          cat ~/metrics",

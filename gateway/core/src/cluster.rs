@@ -215,6 +215,11 @@ pub trait Telemetry {
         None
     }
 
+    /// When this member's newest backup began, in seconds since 1970, for the metrics.
+    fn backup_time(&self) -> Option<u64> {
+        None
+    }
+
     /// How this process' own certificate and trust are, for the metrics; `None` where nobody keeps them.
     fn trust(&self) -> Option<TrustReport> {
         None

@@ -7,6 +7,7 @@ use std::{fmt::Write as _, time::Duration};
 use http::{Method, Uri};
 use lineside_gateway_core::{endpoints::JobAction, errors::Rejection, transport::query::query_pairs};
 use lineside_jobs::{JobId, Kind, Position, Status};
+use lineside_wire::NodeId;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
@@ -174,6 +175,22 @@ impl JobRequest {
             Self::GetFile(file) | Self::FileContent(file, _) | Self::DeleteFile(file) => Some(file.id),
         }
     }
+
+    /// Returns the same request for the same number at another member.
+    pub(super) fn at(&self, member: NodeId) -> Self {
+        let mut request = self.clone();
+        match &mut request {
+            Self::List(_) | Self::Changes(_) | Self::ListDocuments { .. } => {}
+            Self::Get(id, _)
+            | Self::Output(id)
+            | Self::Cancel(id)
+            | Self::Retry(id)
+            | Self::GetBatch(id)
+            | Self::CancelBatch(id) => id.member = member,
+            Self::GetFile(file) | Self::FileContent(file, _) | Self::DeleteFile(file) => file.id.member = member,
+        }
+        request
+    }
 }
 
 impl JobFilter {
@@ -253,8 +270,6 @@ fn url(mut path: String, query: &[(&str, Option<String>)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::NodeId;
-
     use super::*;
     use lineside_gateway_core::endpoints::{Endpoint, Route};
 

@@ -73,7 +73,10 @@ impl JobService {
         self.shared().auth.may(&self.caller, Permission::Infer, None)?;
         if let Some(id) = request.id().filter(|id| Some(id.member) != self.own() && !self.is_forwarded) {
             return match remote::pass_on(self, id.member, &request).await {
-                Err(off) => replicas::answer(self, &request, id, off).await,
+                Err(off) => match replicas::answer(self, &request, id, off).await {
+                    Err(off) => remote::ask_replacement(self, &request, id.member).await.ok_or(off),
+                    answered => answered,
+                },
                 answered => answered,
             };
         }

@@ -98,6 +98,9 @@ const TAKEOVERS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::
 /// Longest silence of a station that can be tolerated: more is a mistake in the unit.
 const SILENCE_MAX: Duration = Duration::from_secs(86_400);
 
+/// Times between two backups, which are counted in seconds.
+const BACKUP_INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
+
 /// What is shown of a secret. No setting takes it.
 const HIDDEN: &str = "(hidden)";
 
@@ -476,6 +479,16 @@ docs/operations/certificates.md#machines-that-were-off."
     certs.passphrase_file: "the path of a file that only its owner can read, or \"none\"";
     "File with the CA key's passphrase. Without it, a member cannot use an encrypted key, and commands
 prompt for it or take `--passphrase-file`."
+    backup.directory: live "an absolute directory, for example \"/mnt/nas/press\", or \"none\"",
+        if |directory| directory.0.as_ref().is_none_or(|path| path.is_absolute());
+    "Existing directory for this member's scheduled backups. No setting of this section can be pushed. See
+docs/operations/backups.md."
+    backup.passphrase_file: live "the path of a file that only its owner can read, or \"none\"";
+    "File with the passphrase that encrypts the backups. Keep a copy elsewhere: a restore needs it."
+    backup.interval: live "a duration from 1s to 8760h, for example \"1h\"", if |time| BACKUP_INTERVALS.contains(time);
+    "Time between scheduled backups. What is newer than the last one is lost with the machine."
+    backup.keep: live "a whole number from 1 to 1000", if |count| count.get() <= 1_000;
+    "Backups that stay in a directory. Older ones are deleted after each new one. Flag: `--keep`."
     log.format: "\"auto\", \"human\" or \"json\"";
     "\"auto\" is human-readable on a terminal, and one JSON object per line otherwise."
     log.level: live "error, warn, info, debug or trace, or directives such as \"info,lineside_mesh=debug\"",

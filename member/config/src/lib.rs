@@ -17,6 +17,7 @@ pub mod merge;
 mod origin;
 mod pushed;
 mod reload;
+mod restored;
 pub mod revisions;
 mod routes;
 mod sections;
@@ -41,9 +42,10 @@ pub use merge::REPLACES_ALL;
 pub use origin::Origin;
 pub use pushed::{Beginning, PushedSettings};
 pub use reload::{BrokerChange, ChangedKeys, changed_keys};
+pub use restored::{RESTORED_FILE, restored_settings};
 pub use revisions::next_counter;
 pub use sections::{
-    ADDRESS_FILE, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node, Preset,
+    ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node, Preset,
     host_name, usual_data_dir,
 };
 pub use show::{Style, sample, show_json, show_text};

@@ -21,6 +21,7 @@ use super::{
     keys::{KEYS, Key},
     merge::is_merged,
     pushed::PushedSettings,
+    restored::{RESTORED_FILE, has_default},
     setting::Raw,
     stations,
     tables::{self, Item, Reader, SECTIONS, Table},
@@ -138,7 +139,7 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, InvalidConfig> {
 
 /// The pushed settings are in the data directory, which the others name.
 fn pushed(sources: &Sources) -> PushedSettings {
-    PushedSettings::of(gathered(sources, []).config.data_dir())
+    PushedSettings::of(gathered(sources, None, []).config.data_dir())
 }
 
 fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<LoadedConfig, InvalidConfig> {
@@ -146,18 +147,21 @@ fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<Loaded
     let store = self::pushed(sources);
     let guard = store.guard();
     let guard = guard.as_ref().map(|(file, text)| (&**file, *text));
-    let mut loading = gathered(sources, pushed.into_iter().chain(guard));
+    let restored = store.directory().join(RESTORED_FILE);
+    let mut loading = gathered(sources, Some(restored.as_path()), pushed.into_iter().chain(guard));
     loading.resolve_files(store.directory(), Some(&store.file()));
     loading.finish()
 }
 
-fn gathered<'a>(sources: &Sources, pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>) -> Loading {
+fn gathered<'a>(sources: &Sources, restored: Option<&Path>, pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>) -> Loading {
     let mut loading = Loading::default();
-    if let Some(file) = &sources.file {
+    // A data directory that is closed to this user has no restored settings for it.
+    let restored = restored.filter(|file| file.exists()).map(|file| (file, Layer::Restored));
+    for (file, layer) in sources.file.as_deref().map(|file| (file, Layer::Own)).into_iter().chain(restored) {
         match std::fs::read(file) {
-            Ok(bytes) => loading.file(file, &bytes, Layer::Own),
+            Ok(bytes) => loading.file(file, &bytes, layer),
             Err(error) => {
-                loading.mistakes.push(Mistake::Unreadable { file: file.clone(), reason: error.to_string() });
+                loading.mistakes.push(Mistake::Unreadable { file: file.to_owned(), reason: error.to_string() });
             }
         }
     }
@@ -197,6 +201,8 @@ pub fn load_pushed(text: &str, own: &Config) -> Result<LoadedConfig, InvalidConf
 #[derive(Clone, Copy)]
 enum Layer {
     Own,
+    /// Counts only where the own file has set nothing but the default.
+    Restored,
     Pushed,
 }
 
@@ -204,7 +210,7 @@ impl Layer {
     /// Reads an array of tables of the file with this text into the tables so far.
     fn read<T: Table>(self, tables: &mut Vec<T>, section: &Item<'_>, text: &str, reader: &mut Reader<'_>) {
         let base = match self {
-            Self::Own => None,
+            Self::Own | Self::Restored => None,
             Self::Pushed if is_merged(text, T::SECTION) => Some(std::mem::take(tables)),
             Self::Pushed => Some(Vec::new()),
         };
@@ -242,6 +248,10 @@ impl Loading {
             }
         };
         for (section, entries) in table {
+            let is_array = matches!(entries.get_ref(), DeValue::Array(_));
+            if matches!(layer, Layer::Restored) && is_array && self.origins.contains_key(&**section.get_ref()) {
+                continue;
+            }
             let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes, .. } = self;
             let reader = &mut Reader { place: &place, origins, mistakes };
             let name: &str = section.get_ref();
@@ -253,7 +263,7 @@ impl Loading {
                 StationConfig::SECTION => layer.read(stations, &entries, &text, reader),
                 RouteConfig::SECTION => layer.read(&mut gateway.routing.routes, &entries, &text, reader),
                 _ => {
-                    self.keys(name, place(section.span()), &entries, &place);
+                    self.keys(name, place(section.span()), &entries, &place, layer);
                     continue;
                 }
             }
@@ -268,13 +278,17 @@ impl Loading {
         at: Origin,
         entries: &Item<'_>,
         place: &dyn Fn(Range<usize>) -> Origin,
+        layer: Layer,
     ) {
         let DeValue::Table(entries) = entries.get_ref() else { return self.unknown(at, section) };
         if entries.is_empty() && !KEYS.iter().any(|key| key.section == section) {
             self.unknown(at, section);
         }
         for (name, value) in entries {
-            self.set(&format!("{section}.{}", name.get_ref()), &raw_spanned(value), place(name.span()));
+            let path = format!("{section}.{}", name.get_ref());
+            if !matches!(layer, Layer::Restored) || has_default(&self.config, &path) {
+                self.set(&path, &raw_spanned(value), place(name.span()));
+            }
         }
     }
 
@@ -344,6 +358,7 @@ impl Loading {
         self.check_ports();
         self.check_jobs();
         self.check_brokers();
+        self.check_backup();
         // In the order of the file; what is of no file keeps its place behind.
         self.mistakes.sort_by_key(Mistake::line);
         fail_on(self.mistakes)?;
@@ -366,6 +381,13 @@ impl Loading {
         if !on_demand && memory_max.0 != 0 {
             let why = "it is set, and only used where node.on_demand is true".to_owned();
             self.conflict(&["node.memory_max"], why, "set node.on_demand to true, or leave it out");
+        }
+    }
+
+    fn check_backup(&mut self) {
+        if self.config.backup.directory.0.is_some() && self.config.backup.passphrase_file.0.is_none() {
+            let why = "a scheduled backup cannot prompt for its passphrase".to_owned();
+            self.conflict(&["backup.directory"], why, "set backup.passphrase_file, too");
         }
     }
 

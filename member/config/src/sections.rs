@@ -43,6 +43,8 @@ pub struct Config {
     pub quality: lineside_records_quality::Settings,
     /// `[certs]`: how it issues certificates, where the authority's key is.
     pub certs: Certs,
+    /// `[backup]`: where and how often it backs itself up.
+    pub backup: Backup,
     /// `[log]`: what it says of itself.
     pub log: Log,
 }
@@ -169,6 +171,30 @@ pub struct Certs {
     pub renew_expired_within: Duration,
     /// The file with the passphrase of the authority's key.
     pub passphrase_file: MaybeFile,
+}
+
+/// The scheduled backups.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Backup {
+    /// The destination; without one there is no schedule.
+    pub directory: MaybeFile,
+    /// The file with the backups' passphrase.
+    pub passphrase_file: MaybeFile,
+    /// The time between two backups.
+    pub interval: Duration,
+    /// How many backups stay.
+    pub keep: NonZeroU32,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self {
+            directory: MaybeFile(None),
+            passphrase_file: MaybeFile(None),
+            interval: Duration::from_secs(12 * 3600),
+            keep: NonZeroU32::new(14).expect("14 is not 0"),
+        }
+    }
 }
 
 /// A file, or none.

@@ -36,7 +36,12 @@ use crate::reload_signal::ReloadSignal;
 const TRIAL: Duration = Duration::from_secs(300);
 
 /// What is each machine's own: two members with one name or address are a mistake.
-const OWN_KEYS: [&str; 6] = [
+/// A pushed destination would send a member's keys anywhere, and a pushed retention would delete its backups.
+const OWN_KEYS: [&str; 10] = [
+    "backup.directory",
+    "backup.interval",
+    "backup.keep",
+    "backup.passphrase_file",
     "member.name",
     "member.data_dir",
     "member.listen",
@@ -338,6 +343,9 @@ mod tests {
             let result = compare(&source, &started, true, text);
             assert!(result.mistakes.len() == 1 && result.mistakes[0].contains(why), "{result:?}");
         }
+        let backup =
+            compare(&source, &started, true, "[backup]\ndirectory = '/mnt'\npassphrase_file = 'p'\n");
+        assert_eq!(backup.mistakes.len(), 2, "{backup:?}");
         let flag = Flag { key: "member.name", flag: "--name", value: "weld".to_owned() };
         let named = ConfigSource { flags: vec![flag], ..source };
         let result = compare(&named, &started, true, "[member]\nname = \"press\"\n");

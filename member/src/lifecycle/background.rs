@@ -30,7 +30,7 @@ use lineside_trust::{Agent, LocalAuthority, Refusals};
 use tokio::sync::{mpsc, watch};
 
 use super::{free_memory, reload::Reloader, running_member::RunningMember, watchdog::Watchdog};
-use crate::{config::Config, health::HealthMonitor, problems::Problems};
+use crate::{backup::BackupSchedule, config::{Config, ConfigSource}, health::HealthMonitor, problems::Problems};
 
 impl RunningMember {
     /// Keeps up to date what this member knows of the others, and what they know of it.
@@ -202,6 +202,13 @@ impl RunningMember {
             cluster_state: Arc::clone(&self.cluster_state),
         };
         self.background.spawn(watchdog.run());
+    }
+
+    /// Makes the backups that the settings ask for, and reports all backups.
+    pub(super) fn schedule_backups(&mut self, source: ConfigSource) {
+        let (local, discovery) = (Arc::clone(&self.local), self.discovery.clone());
+        let schedule = BackupSchedule { local, discovery, settings: self.settings.clone(), source };
+        self.background.spawn(Box::pin(schedule.run()));
     }
 
     /// Follows the machine's addresses. `published` is what the commands on this machine were told.

@@ -176,6 +176,7 @@ fn assemble(
     let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);
     running.follow_settings(pushed);
+    running.schedule_backups(options.config_source.clone());
     let started = Started {
         cluster: identity.cluster(),
         origin,

@@ -4,7 +4,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use http::Uri;
+use http::{StatusCode, Uri};
 use lineside_gateway_core::{
     admission::{
         auth::{Caller, Who},
@@ -17,7 +17,7 @@ use lineside_gateway_core::{
     transport::response::HttpResponse,
 };
 use lineside_jobs::{JobId, Owner, Position, UnixMs};
-use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId};
+use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId, Standing};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -59,6 +59,37 @@ pub(super) async fn pass_on(
     let (head, body) = service.cluster().pass_on(member, request, deadline).await?;
     let JobsAnswer { status, headers } = head;
     service::as_it_was(service.shared(), lineside_jobs::Answer { status, headers, body })
+}
+
+/// Has the gateway answer that was restored from the backup of a member that is gone, if there is one.
+///
+/// It has the jobs under its own id. A number is a time and 22 random bits, so no other gateway has the same one.
+pub(super) async fn ask_replacement(
+    service: &JobService,
+    request: &JobRequest,
+    gone: NodeId,
+) -> Option<HttpResponse> {
+    let members = service.cluster().members().members;
+    if members.iter().any(|row| row.node == gone && row.state != Standing::Revoked.as_str()) {
+        return None;
+    }
+    for row in &members {
+        let is_gateway = row.member.as_ref().is_some_and(|member| member.gateway);
+        if !is_gateway || !row.state.parse().is_ok_and(Standing::is_present) {
+            continue;
+        }
+        let response = if Some(row.node) == service.own() {
+            let answer = service.fetch(request.at(row.node)).await;
+            service::as_it_was(service.shared(), answer)
+        } else {
+            pass_on(service, row.node, &request.at(row.node)).await
+        };
+        let lacks = [StatusCode::GONE, StatusCode::NOT_FOUND, StatusCode::NOT_IMPLEMENTED];
+        if let Some(response) = response.ok().filter(|response| !lacks.contains(&response.status)) {
+            return Some(response);
+        }
+    }
+    None
 }
 
 /// Sort key of a listed job.

@@ -60,6 +60,15 @@ impl Budgets {
         }
     }
 
+    /// Writes the file of a gateway that replaces a lost one, of which nobody knows what it has used today.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn count_today_as_used(directory: &Path, now: SystemTime) -> std::io::Result<()> {
+        let today = Now::new(now, Instant::now().into_std()).day;
+        file::store(&directory.join(file::NAME), &Contents { lost: Some(today), ..Contents::default() })
+    }
+
     /// Writes ahead and borrows, until it is dropped.
     pub async fn run(self: &Arc<Self>, peers: &impl Peers) -> Infallible {
         tokio::select! {

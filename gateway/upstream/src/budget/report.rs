@@ -104,8 +104,8 @@ impl Exchange {
         match rival.map(|node| Obstacle::Rival(*node)).or_else(|| self.obstacle()) {
             Some(Obstacle::Starting) => None,
             Some(Obstacle::Lost) => Some(
-                "the file state/budgets was damaged, so this gateway's share counts as used until 00:00 UTC: \
-                 check the disk"
+                "the file state/budgets was damaged, or the gateway was restored, so its share counts as used \
+                 until 00:00 UTC: check the disk, unless it was restored"
                     .to_owned(),
             ),
             Some(Obstacle::Rival(node)) => Some(format!(

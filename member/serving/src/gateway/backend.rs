@@ -214,6 +214,10 @@ impl Telemetry for ClusterBackend {
         self.cluster_state.membership()
     }
 
+    fn backup_time(&self) -> Option<u64> {
+        self.local.backup_time()
+    }
+
     fn trust(&self) -> Option<TrustReport> {
         Some(self.trust.report())
     }

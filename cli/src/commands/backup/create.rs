@@ -1,0 +1,138 @@
+//! `lineside backup DIR`: makes one backup, and notes how it ended.
+
+use std::{
+    num::NonZeroU32,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf, absolute},
+    time::UNIX_EPOCH,
+};
+
+use clap::Args;
+use lineside_backup::{Attempts, BackupError, Destination, Order, Sources, StatusFile, Summary};
+use lineside_certs::{IDENTITY_DIRECTORY, Identity};
+use lineside_wire::wall_clock;
+use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
+
+use super::{
+    DestinationArgs,
+    access::{failure, passphrase, watched},
+};
+use crate::{
+    commands::{connect::running_here, models::size},
+    config::{Config, ConfigSource},
+    exit::{Exit, Failure, OrFail as _, Outcome},
+    member, output,
+};
+
+const NO_BACKUP: &str = "no backup was made";
+
+#[derive(Debug, Args)]
+pub(super) struct CreateArgs {
+    /// How many backups stay; older ones are deleted [default: backup.keep]
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroU32>,
+    /// Copy everything again, also into a directory that has lost its backups
+    #[arg(long)]
+    full: bool,
+    /// The model repository [default: the one that the member runs with, or last ran with]
+    #[arg(long, value_name = "DIR")]
+    models: Option<PathBuf>,
+    /// Run as the member's scheduled backup
+    #[arg(long, hide = true)]
+    for_member: bool,
+}
+
+impl CreateArgs {
+    pub(super) fn run(&self, args: &DestinationArgs) -> Outcome {
+        if self.for_member {
+            let _allowed_everywhere = set_parent_process_death_signal(Some(Signal::KILL));
+        }
+        // The line's inspections may run on this machine.
+        let _allowed_everywhere = setpriority_process(None, 19);
+        let source = args.settings.clone().config_source(Vec::new());
+        let config = source.load()?.config;
+        let (directory, data_dir) = (args.directory(&config)?, config.data_dir());
+        let identity = Identity::load(&data_dir.join(IDENTITY_DIRECTORY)).or_fail(
+            Exit::Config,
+            NO_BACKUP,
+            "run this on the member's machine, as its user, and with its --data-dir",
+        )?;
+        let is_new = || !Destination::exists(&directory);
+        let passphrase = passphrase(args.passphrase_file.as_deref(), &config, is_new)?;
+        let sources = self.sources(&config, &source)?;
+        let waits = || output::note("waiting for another backup of this member");
+        let mut file = StatusFile::lock(&data_dir, waits).map_err(|error| failure(NO_BACKUP, &error))?;
+        let succeeded = file.status.at(&directory).succeeded;
+        let order = Order {
+            data_dir: absolute(&data_dir).unwrap_or(data_dir),
+            name: sources.name.clone().unwrap_or_else(|| identity.name().to_owned()),
+            sources,
+            node: identity.node(),
+            cluster: identity.cluster(),
+            replaces: file.status.replaces,
+            directory: directory.clone(),
+            // Nobody would see a schedule create it below an empty mount point.
+            may_create: !self.for_member,
+            expects_backups: succeeded.is_some() && !self.full,
+            is_full: self.full,
+            keep: self.keep.unwrap_or(config.backup.keep),
+            now: unix_time(),
+        };
+        // A typing mistake is no problem of the cluster.
+        let is_known = succeeded.is_some() || config.backup.directory.0.as_ref() == Some(&directory);
+        let mut note_failure = |error: &BackupError| {
+            if is_known && !matches!(error, BackupError::WrongPassphrase) {
+                let failed = Some((unix_time(), format!("{error}: {}", error.remedy())));
+                // The command fails with the first error, and the member hears of that.
+                drop(file.note(&directory, Attempts { succeeded, failed }));
+            }
+        };
+        let work = move |progress| {
+            let summary = lineside_backup::create(&order, &passphrase, progress);
+            summary.map(|summary| (summary, shares_disk(&order)))
+        };
+        let made = watched(work, &mut note_failure).flatten().inspect_err(&mut note_failure);
+        let (summary, shares_disk) = made.map_err(|error| failure(NO_BACKUP, &error))?;
+        let noted = file.note(&directory, Attempts { succeeded: Some(summary.time), failed: None });
+        noted.map_err(|error| failure("the backup was made, but its time cannot be noted", &error))?;
+        args.format.output.write(describe(&summary, &directory), &summary)?;
+        for note in &summary.notes {
+            output::note(format_args!("note: {note}"));
+        }
+        if shares_disk {
+            output::note("note: the backup is on the same disk as the data directory, and would be lost with it");
+        }
+        Ok(Exit::Ok)
+    }
+
+    /// The member knows best, since its flags are not this command's.
+    fn sources(&self, config: &Config, source: &ConfigSource) -> Result<Sources, Failure> {
+        let noted = Sources::read(&config.data_dir());
+        let noted = noted.or_fail(Exit::Failure, NO_BACKUP, "delete run/backup-sources.json, and restart the member")?;
+        let mut config = config.clone();
+        // Earlier releases note only their repository.
+        let models = self.models.clone().or_else(|| running_here(&config).ok()?.models);
+        config.node.models = models.clone().or(config.node.models.take());
+        let own = member::backup_sources(&config, source);
+        Ok(match noted {
+            Some(noted) if models.is_some() => Sources { models: own.models, ..noted },
+            Some(noted) => noted,
+            None => own,
+        })
+    }
+}
+
+fn describe(summary: &Summary, directory: &Path) -> String {
+    let Summary { number, name, files, bytes, copied_bytes, .. } = summary;
+    let (bytes, copied) = (size(*bytes), size(*copied_bytes));
+    format!("backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n", directory.display())
+}
+
+fn shares_disk(order: &Order) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    device(&order.directory) == device(&order.data_dir)
+}
+
+fn unix_time() -> u64 {
+    wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

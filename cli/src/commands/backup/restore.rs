@@ -1,0 +1,96 @@
+//! `lineside restore`: makes this machine the replacement of the one that a backup is of.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use lineside_backup::Destination;
+
+use super::access::{failure, passphrase, watched};
+use crate::{
+    commands::{member::token, models::size, passphrase::PassphraseArgs},
+    config::Log,
+    exit::{Exit, Failure, Outcome},
+    log,
+    member::{OldIdentity, ReplaceOptions, Restore, Restored},
+    output::{self, FormatArgs, utc},
+    shared_args::SettingsArgs,
+};
+
+const NOTHING_RESTORED: &str = "nothing was restored";
+
+const OLD_MACHINE: &str = "warning: keep the old machine off. It stops its stations only when it reaches another \
+    member. Until then, only the check for a second writer protects the PLC.";
+
+/// `lineside restore`.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The directory with the lost machine's backups
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// A file with the backups' passphrase, readable only by its owner [default: backup.passphrase_file, else a prompt]
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// The backup's number in `lineside backup list` [default: the newest]
+    #[arg(long, value_name = "NUMBER")]
+    backup: Option<u64>,
+    /// A token from `lineside token create`, for a backup without the CA
+    #[arg(long, value_name = "TOKEN")]
+    join: Option<String>,
+    /// No other member has survived: let the restored CA sign without meeting one
+    #[arg(long, conflicts_with = "join")]
+    no_survivors: bool,
+    /// A file with the passphrase of an encrypted CA key [default: certs.passphrase_file, else a prompt]
+    #[arg(long, value_name = "FILE")]
+    ca_passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl RestoreArgs {
+    /// Restores, and starts nothing.
+    pub(crate) fn run(self) -> Outcome {
+        let token = self.join.as_deref().map(token).transpose()?;
+        let config = self.settings.load(Vec::new())?.config;
+        log::start(&Log { level: "warn".to_owned(), ..config.log.clone() });
+        Restore::check_empty(&config)?;
+        let passphrase = passphrase(self.passphrase_file.as_deref(), &config, || false)?;
+        let (directory, number, has_token, own) = (self.directory, self.backup, token.is_some(), config.clone());
+        let unpack = move |progress| -> Result<Restore, Failure> {
+            let destination = Destination::open(&directory, &passphrase, progress);
+            let destination = destination.map_err(|error| failure(NOTHING_RESTORED, &error))?;
+            Ok(Restore::unpack(own, (&destination, directory.as_path()), number, has_token)?)
+        };
+        let restore = watched(unpack, |_| {}).map_err(|error| failure(NOTHING_RESTORED, &error))??;
+        let ca = PassphraseArgs { passphrase_file: self.ca_passphrase_file };
+        let ca_passphrase = (!has_token && restore.is_ca_locked()).then(|| ca.present(&config)).transpose();
+        let ca_passphrase = ca_passphrase
+            .map_err(|failure| failure.or_else_try("name the CA key's passphrase with --ca-passphrase-file."))?;
+        let restored = restore.finish(&ReplaceOptions {
+            name: None,
+            token: token.as_ref(),
+            ca_passphrase: ca_passphrase.as_ref().map(|passphrase| passphrase.as_str()),
+            no_survivors: self.no_survivors,
+        })?;
+
+        let Restored { backup, identity, notes } = &restored;
+        let text = format!(
+            "{} ({}) is restored from backup {} of {}: {} files, {}.\nRecords and jobs after that time are lost.\n{}\n",
+            identity.name,
+            identity.node.short(),
+            backup.number,
+            utc(backup.time),
+            backup.files,
+            size(backup.bytes),
+            output::pasteable(identity.describe()),
+        );
+        self.format.output.write(text, &restored)?;
+        for note in backup.notes.iter().chain(notes) {
+            output::note(format_args!("note: {note}"));
+        }
+        output::note(OLD_MACHINE);
+        output::note(format_args!("to start it: lineside up{}, or its service", config.data_dir_flag()));
+        Ok(if matches!(identity.revocation, OldIdentity::NotRevoked(_)) { Exit::Degraded } else { Exit::Ok })
+    }
+}

@@ -1,0 +1,29 @@
+//! A member's backups: what belongs to it, when the next one is due, and the restore of a lost one.
+
+mod restore;
+mod schedule;
+
+use std::path::{Path, absolute};
+
+use lineside_backup::Sources;
+
+use crate::config::{self, Config, ConfigSource};
+
+pub use restore::{Restore, Restored};
+pub(crate) use schedule::BackupSchedule;
+
+/// What a member with these settings has outside its data directory. Touches no file but the usual settings file.
+#[must_use]
+pub fn backup_sources(config: &Config, source: &ConfigSource) -> Sources {
+    let located = |path: &Path| absolute(path).unwrap_or_else(|_| path.to_owned());
+    let data_dir = located(&config.data_dir());
+    // The CA's passphrase is no second lock if it lies beside the key.
+    let named = config.files().into_iter().filter(|file| file.key != "certs.passphrase_file");
+    let files = named.map(|file| (file.path.display().to_string(), located(&file.path)));
+    Sources {
+        name: config.member.name.clone(),
+        settings: config::Sources::of_process(source.file.clone(), Vec::new()).file.as_deref().map(located),
+        models: Some(located(&config.models_dir())).filter(|models| *models != data_dir.join("models")),
+        files: files.filter(|(_, path)| !path.starts_with(&data_dir)).collect(),
+    }
+}

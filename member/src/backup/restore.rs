@@ -1,0 +1,268 @@
+//! Restores a backup into an empty data directory. All is prepared below `run/`, so that an error changes nothing.
+
+use std::{
+    fs, io,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf, absolute},
+};
+
+use lineside_backup::{
+    Attempts, BackupError, Destination, OWN_SETTINGS, RESTORED_DIRECTORY, Scratch, Status, Summary, copy_of,
+    extract,
+};
+use lineside_certs::{AUTHORITY_DIRECTORY, Authority, IDENTITY_DIRECTORY};
+use lineside_disk::{self as disk, SECRET_MODE, text};
+use lineside_gateway::upstream::budget::Budgets;
+use lineside_member_config::{Config, PushedSettings, RESTORED_FILE, restored_settings};
+use lineside_member_control::{
+    authority::restore::{ReplaceOptions, Replaced, replace_identity},
+    data_dir::{self, DataDirLock, STATE_DIRECTORY},
+    error::{FailureKind, MemberError, OrFail as _},
+};
+use lineside_member_serving::records::add_owner;
+use lineside_wire::wall_clock;
+use serde::Serialize;
+
+const NOTHING_RESTORED: &str = "nothing was restored";
+
+/// What a data directory may have already: a start without an identity leaves the first three.
+const TOLERATED: [&str; 5] = ["run", "cache", STATE_DIRECTORY, "models", "lost+found"];
+
+/// A backup that is unpacked, and not in use yet. Dropping it leaves the data directory as it was.
+pub struct Restore {
+    config: Config,
+    summary: Summary,
+    status: Status,
+    staged: Scratch,
+    _lock: DataDirLock,
+    created: Created,
+}
+
+/// What a restore has done.
+#[derive(Debug, Serialize)]
+pub struct Restored {
+    /// The backup.
+    pub backup: Summary,
+    /// The new identity, and the fate of the old one.
+    pub identity: Replaced,
+    /// What is different on this machine.
+    pub notes: Vec<String>,
+}
+
+/// The directories that the lock has created. They go again when this is dropped.
+struct Created {
+    run: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
+}
+
+impl Restore {
+    /// Unpacks and checks a backup, by default the newest at the destination in `directory`.
+    ///
+    /// # Errors
+    /// The data directory is in use or not empty, the backup cannot be read, or it needs a token.
+    pub fn unpack(
+        config: Config,
+        (destination, directory): (&Destination, &Path),
+        number: Option<u64>,
+        has_token: bool,
+    ) -> Result<Self, MemberError> {
+        let unreadable =
+            |error: BackupError| MemberError::new(FailureKind::Failed, NOTHING_RESTORED, &error, error.remedy());
+        let numbers = destination.numbers().map_err(unreadable)?;
+        let number = number.or(numbers.last().copied()).unwrap_or_default();
+        if !destination.summary(number).map_err(unreadable)?.has_ca && !has_token {
+            let remedy = "on a CA host, run `lineside token create`, and add --join TOKEN here";
+            return Err(MemberError::new(FailureKind::Config, NOTHING_RESTORED, "the backup has no CA", remedy));
+        }
+        let data_dir = config.data_dir();
+        Self::check_empty(&config)?;
+        let missing = |path: PathBuf| Some(path).filter(|path| !path.exists());
+        let created = Created { run: missing(data_dir.join("run")), data_dir: missing(data_dir.clone()) };
+        let lock = match data_dir::lock(&data_dir) {
+            Ok(lock) => lock,
+            Err(error) => {
+                // Another process may have them by now.
+                created.keep();
+                return Err(error);
+            }
+        };
+        let staged = Scratch::new(data_dir.join("run/restore")).map_err(unreadable)?;
+        let index = data_dir.join("run/restore-index");
+        let summary = extract(destination, number, staged.path(), &index).map_err(unreadable)?;
+        // After the restore of an older backup, the newest may be of yet another machine.
+        let newest = numbers.iter().rev().find_map(|number| destination.summary(*number).ok());
+        let mut status = Status { replaces: newest.map(|newest| newest.node), ..Status::default() };
+        status.set(directory, Attempts { succeeded: Some(summary.time), failed: None });
+        Ok(Self { config, summary, status, staged, _lock: lock, created })
+    }
+
+    /// Checks that a restore may use the data directory.
+    ///
+    /// # Errors
+    /// It is in use, or has something that the restore would replace.
+    pub fn check_empty(config: &Config) -> Result<(), MemberError> {
+        let data_dir = config.data_dir();
+        let (why, remedy) = if data_dir::is_in_use(&data_dir) {
+            ("is in use by a running member".to_owned(), "name an empty directory with --data-dir")
+        } else {
+            let entries = fs::read_dir(&data_dir).into_iter().flatten().flatten();
+            let mut others = entries.filter(|entry| !TOLERATED.iter().any(|name| entry.file_name() == *name));
+            let Some(entry) = others.find(|entry| !is_free(&entry.path())) else { return Ok(()) };
+            let why = format!("is not empty: it has {}", entry.file_name().display());
+            (why, "move it away, or name an empty directory with --data-dir")
+        };
+        let why = format!("the data directory {} {why}", data_dir.display());
+        Err(MemberError::new(FailureKind::Failed, NOTHING_RESTORED, why, remedy))
+    }
+
+    /// Whether the backup has a CA whose key is encrypted.
+    #[must_use]
+    pub fn is_ca_locked(&self) -> bool {
+        Authority::is_locked(&self.staged.path().join(AUTHORITY_DIRECTORY)).unwrap_or(false)
+    }
+
+    /// Gives the member a new identity, and puts its files in place. Must not be called inside a runtime.
+    ///
+    /// # Errors
+    /// There is no new identity, or the disk refuses.
+    pub fn finish(self, options: &ReplaceOptions<'_>) -> Result<Restored, MemberError> {
+        let notes = self.adapt().or_fail(FailureKind::Failed, NOTHING_RESTORED, "check the disk")?;
+        // A member may have come and gone before the lock was taken.
+        if !is_free(&self.config.data_dir().join(IDENTITY_DIRECTORY)) {
+            let why = "the data directory has got an identity meanwhile";
+            return Err(MemberError::new(FailureKind::Failed, NOTHING_RESTORED, why, "try again"));
+        }
+        let options = ReplaceOptions { name: Some(&self.summary.name), ..*options };
+        let identity = replace_identity(&self.config, self.staged.path(), &options)?;
+        let installed = self.install();
+        self.created.keep();
+        let remedy = "check the disk, empty the data directory, and restore again";
+        installed.or_fail(FailureKind::Failed, "the restored files cannot be put in place", remedy)?;
+        Ok(Restored { backup: self.summary, identity, notes })
+    }
+
+    /// Fits the files to their new machine and identity, and returns the notes.
+    fn adapt(&self) -> io::Result<Vec<String>> {
+        let (staged, old) = (self.staged.path(), &self.summary);
+        let data_dir = absolute(self.config.data_dir())?;
+        let restored = staged.join(RESTORED_DIRECTORY);
+        disk::make_private_subdirectory(&restored)?;
+        let mut notes = self.adapt_settings(&data_dir)?;
+        self.status.write(staged)?;
+        Budgets::count_today_as_used(&staged.join(STATE_DIRECTORY), wall_clock())?;
+        if staged.join("records/records.db").exists() {
+            add_owner(&staged.join("records"), old.node)?;
+        }
+        let pushed = PushedSettings::of(staged.to_owned()).read()?.unwrap_or_default();
+        if String::from_utf8_lossy(&pushed).contains(&old.node.short()) {
+            notes.push(format!("the pushed settings name the old id {}: push them with the name", old.node));
+        }
+        let (mut models, has_models) = (data_dir.join("models"), !is_free(&staged.join("models")));
+        if !is_free(&models) && staged.join("models").exists() {
+            models = data_dir.join(RESTORED_DIRECTORY).join("models");
+            // An earlier restore may have left some there, which the backup of that machine has.
+            let aside = restored.join("models");
+            if aside.exists() {
+                fs::remove_dir_all(&aside)?;
+            }
+            fs::rename(staged.join("models"), aside)?;
+        }
+        let repository = absolute(self.config.models_dir())?;
+        if has_models && models != repository {
+            notes.push(format!("the models are in {}: move them to {}", models.display(), repository.display()));
+        } else if has_models && old.sources.models.is_some() {
+            notes.push(format!("the models are now in {}: start without --models", models.display()));
+        }
+        if let Some(name) = self.config.member.name.as_ref().filter(|name| **name != old.name) {
+            notes.push(format!("member.name is {name} here: remove it, or the stations of {} do not run", old.name));
+        }
+        Ok(notes)
+    }
+
+    /// Makes the lost machine's own settings count here, without those that fit only that machine.
+    fn adapt_settings(&self, data_dir: &Path) -> io::Result<Vec<String>> {
+        let (staged, old, mut notes) = (self.staged.path(), &self.summary, Vec::new());
+        let read = |name: &str| fs::read(staged.join(name)).ok().and_then(|bytes| text::read(bytes).ok());
+        let (earlier, own) = (read(RESTORED_FILE).unwrap_or_default(), read(OWN_SETTINGS).unwrap_or_default());
+        let mut elsewhere = old.sources.files.clone();
+        elsewhere.retain(|_, file| !file.exists() && staged.join(copy_of(file)).exists());
+        let mut unnamed = elsewhere.clone();
+        let mut adapt = |key: &str, text: &str| {
+            let fits = match key {
+                "member.data_dir" | "node.models" => return None,
+                "member.advertise" => false,
+                "member.listen" => is_own_address(text),
+                "node.onnxruntime" | "certs.passphrase_file" => Path::new(text).exists(),
+                _ => true,
+            };
+            if !fits {
+                notes.push(format!("{key} = {text:?} was of the old machine, and is not set here"));
+                return None;
+            }
+            unnamed.remove(text);
+            Some(match (elsewhere.get(text), Path::new(text).strip_prefix(&old.data_dir)) {
+                (Some(file), _) => data_dir.join(copy_of(file)).display().to_string(),
+                (None, Ok(below)) => data_dir.join(below).display().to_string(),
+                (None, Err(_)) if text == old.node.to_string() => old.name.clone(),
+                (None, Err(_)) => text.to_owned(),
+            })
+        };
+        let original = Path::new(RESTORED_DIRECTORY).join("lineside.toml");
+        let settings = restored_settings(&earlier, &own, &old.name, &mut adapt).unwrap_or_else(|_| {
+            notes.push(format!("{} is not valid TOML, and is not used", data_dir.join(&original).display()));
+            format!("member.name = {:?}\n", old.name)
+        });
+        disk::write_whole(&staged.join(RESTORED_FILE), settings.as_bytes(), SECRET_MODE)?;
+        if staged.join(OWN_SETTINGS).exists() {
+            fs::rename(staged.join(OWN_SETTINGS), staged.join(original))?;
+        }
+        // Pushed settings are signed, so their files must come to them.
+        for file in unnamed.values() {
+            let copy = data_dir.join(copy_of(file));
+            notes.push(format!("the settings need {}: copy {} there", file.display(), copy.display()));
+        }
+        Ok(notes)
+    }
+
+    /// The identity comes last, so that no member starts with a part of the files.
+    fn install(&self) -> io::Result<()> {
+        let (staged, data_dir) = (self.staged.path(), self.config.data_dir());
+        let names = fs::read_dir(staged)?.map(|entry| entry.map(|entry| entry.file_name()));
+        let mut names = names.collect::<io::Result<Vec<_>>>()?;
+        names.sort_by_key(|name| name == IDENTITY_DIRECTORY);
+        if data_dir.join(STATE_DIRECTORY).exists() {
+            fs::remove_dir_all(data_dir.join(STATE_DIRECTORY))?;
+        }
+        names.iter().try_for_each(|name| disk::rename(&staged.join(name), &data_dir.join(name)))
+    }
+}
+
+impl Created {
+    fn keep(mut self) {
+        self.run.take();
+        self.data_dir.take();
+    }
+}
+
+impl Drop for Created {
+    fn drop(&mut self) {
+        drop(self.run.as_ref().map(fs::remove_dir_all));
+        drop(self.data_dir.as_ref().map(fs::remove_dir));
+    }
+}
+
+/// Whether this machine has the IP address of a setting, whose port is optional.
+fn is_own_address(text: &str) -> bool {
+    let ip = text.parse::<SocketAddr>().map(|address| address.ip()).or_else(|_| text.parse::<IpAddr>());
+    ip.is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok())
+}
+
+/// Whether a rename can put something there: it is missing, or an empty directory that is no link and no mount.
+fn is_free(path: &Path) -> bool {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return true };
+    let parent = path.parent().and_then(|parent| parent.metadata().ok());
+    metadata.is_dir()
+        && parent.is_some_and(|parent| parent.dev() == metadata.dev())
+        && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}
