@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 
@@ -38,6 +39,20 @@ def test_the_wheel_gives_a_verdict_from_an_environment_that_is_not_activated(tmp
 
         shown = subprocess.check_output([member.binary, "runtime", "show", "-o", "json"], env=member.environment())
         assert pathlib.Path(json.loads(shown)["path"]).is_relative_to(venv)
+
+        passphrase = tmp_path / "passphrase"
+        passphrase.touch(0o600)
+        passphrase.write_text("four plain short words")
+        destination: list[str | pathlib.Path] = [tmp_path / "nas", "--passphrase-file", passphrase]
+        member.command("backup", *destination)
+    shutil.rmtree(member.data_dir)
+    flags = ["--no-mdns", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
+    spare = InstalledMember(tmp_path, "spare", flags=flags, binary=member.binary)
+    spare.command("restore", *destination)
+    with spare:
+        spare.wait_for_models(["surface-defects"])
+        assert "verdict: NOK\n" in spare.run("infer", "surface-defects", samples / "images/scratch-00.png").stdout
+        assert "press" in spare.run("members").stdout
     assert next(venv.glob("lib/*/site-packages/lineside-*.dist-info/licenses/crates.txt")).stat().st_size
 
     manual = venv / "share/lineside/manual"

@@ -38,7 +38,7 @@ impl DataKey {
     /// Encrypts a message in place, and appends its tag and nonce. It decrypts only with the same `context`.
     pub fn encrypt(&self, context: &str, message: &mut Vec<u8>) {
         let nonce = self.0.seal_in_place_append_tag(Aad::from(context), message).expect("it fits in memory");
-        message.extend_from_slice(nonce.as_ref());
+        message.extend_from_slice(nonce.as_ref().as_slice());
     }
 
     /// Reverses [`Self::encrypt`]. `None` if a byte, the key or the context differs.

@@ -7,7 +7,7 @@ pub(crate) mod restore;
 use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
-use lineside_backup::{BackupError, Destination, Summary};
+use lineside_backup::{BackupError, Destination};
 use serde_json::{Value, json};
 
 use self::access::{failure, watched};
@@ -80,12 +80,16 @@ impl DestinationArgs {
         let directory = self.directory(&config)?;
         let passphrase = access::passphrase(self.passphrase_file.as_deref(), &config, || false)?;
         let scratch = std::env::temp_dir().join(format!("lineside-verify-{:016x}", rand::random::<u64>()));
-        let read = move |progress| -> Result<Vec<(u64, Result<Summary, BackupError>)>, BackupError> {
+        let read = move |progress| {
             let destination = Destination::open(&directory, &passphrase, progress)?;
             if verifies {
                 return lineside_backup::verify(&destination, &scratch);
             }
-            Ok(destination.numbers()?.into_iter().map(|number| (number, destination.summary(number))).collect())
+            Ok(destination
+                .numbers()?
+                .into_iter()
+                .map(|number| (number, destination.summary(number)))
+                .collect())
         };
         let backups = watched(read, |_| {}).flatten().map_err(|error| failure(UNREADABLE, &error))?;
 
@@ -94,7 +98,8 @@ impl DestinationArgs {
         for (number, backup) in &backups {
             match backup {
                 Ok(backup) => {
-                    let (time, name, files) = (utc(backup.time), backup.name.clone(), backup.files.to_string());
+                    let (time, name, files) =
+                        (utc(backup.time), backup.name.clone(), backup.files.to_string());
                     let (bytes, copied) = (size(backup.bytes), size(backup.copied_bytes));
                     table.row([number.to_string(), time, name, files, bytes, copied]);
                     rows.push(json!(backup));
@@ -107,13 +112,16 @@ impl DestinationArgs {
         }
         let mut text = table.to_string();
         if verifies {
-            let _never_fails = writeln!(text, "{} of {} are whole", backups.len() - wrong.len(), backups.len());
+            let _never_fails =
+                writeln!(text, "{} of {} are whole", backups.len() - wrong.len(), backups.len());
         }
         self.format.output.write(text, &rows)?;
         let Some((_, newest)) = wrong.last() else { return Ok(Exit::Ok) };
         let numbers: Vec<_> = wrong.iter().map(|(number, _)| number.to_string()).collect();
         let remedy = match newest {
-            BackupError::Damaged(_) => "check that disk, and copy everything again with `lineside backup DIR --full`",
+            BackupError::Damaged(_) => {
+                "check that disk, and copy everything again with `lineside backup DIR --full`"
+            }
             other => other.remedy(),
         };
         let what = format!("these backups cannot be restored: {}", numbers.join(", "));

@@ -187,7 +187,9 @@ impl JobRequest {
             | Self::Retry(id)
             | Self::GetBatch(id)
             | Self::CancelBatch(id) => id.member = member,
-            Self::GetFile(file) | Self::FileContent(file, _) | Self::DeleteFile(file) => file.id.member = member,
+            Self::GetFile(file) | Self::FileContent(file, _) | Self::DeleteFile(file) => {
+                file.id.member = member;
+            }
         }
         request
     }

@@ -70,7 +70,9 @@ impl<'a, 'b> Capture<'a, 'b> {
         }
         match self.changed.take() {
             // Somebody is copying a model, or logs there. That must not keep the rest from being backed up.
-            Some(path) if path.starts_with(MODELS) => self.note(&path, "keeps changing, and may be incomplete"),
+            Some(path) if path.starts_with(MODELS) => {
+                self.note(&path, "keeps changing, and may be incomplete");
+            }
             Some(path) => return Err(BackupError::Changing(path)),
             None => {}
         }
@@ -149,7 +151,8 @@ impl<'a, 'b> Capture<'a, 'b> {
             self.note(source, &format!("is {why}, and was not backed up"));
             return Ok(());
         }
-        if rule.is_none() && name.parent().is_none_or(|up| up == Path::new("") || layout::rule(up).is_some()) {
+        if rule.is_none() && name.parent().is_none_or(|up| up == Path::new("") || layout::rule(up).is_some())
+        {
             self.note(source, "is unknown to Lineside, and was backed up as it is");
         }
         if metadata.is_file() {

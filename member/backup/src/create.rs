@@ -103,7 +103,12 @@ pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Summary> {
     Ok(summary)
 }
 
-fn write(destination: &Destination, order: &Order, number: u64, previous: Option<&Manifest>) -> Result<Summary> {
+fn write(
+    destination: &Destination,
+    order: &Order,
+    number: u64,
+    previous: Option<&Manifest>,
+) -> Result<Summary> {
     let scratch = Scratch::new(order.data_dir.join(SCRATCH))?;
     let index_before = previous.map_or(&[][..], |manifest| &manifest.index[..]);
     let index = match Index::load(destination, index_before, scratch.path()) {

@@ -215,8 +215,11 @@ impl Destination {
         let manifests = self.directory.join(MANIFESTS);
         disk::sync_directory(&manifests).at(&manifests)?;
         // Nobody knows the packs of a damaged manifest, of which there may be a good copy. They stay as long as it does.
-        let Some(manifests) = self.manifests()?.into_values().collect::<Option<Vec<_>>>() else { return Ok(()) };
-        let used: BTreeSet<_> = manifests.into_iter().flat_map(|manifest| manifest.packs.into_keys()).collect();
+        let Some(manifests) = self.manifests()?.into_values().collect::<Option<Vec<_>>>() else {
+            return Ok(());
+        };
+        let used: BTreeSet<_> =
+            manifests.into_iter().flat_map(|manifest| manifest.packs.into_keys()).collect();
         for pack in self.list(PACKS, 16)?.into_iter().filter(|pack| !used.contains(pack)) {
             let path = self.pack_path(pack);
             if_found(fs::remove_file(&path)).at(&path)?;

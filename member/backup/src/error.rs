@@ -77,10 +77,14 @@ impl BackupError {
             Self::Foreign(_) => {
                 "give each member a directory of its own; to replace that machine, use `lineside restore`"
             }
-            Self::WrongPassphrase => "use that of the first backup in this directory; if this is it, lineside-backup.json is damaged",
+            Self::WrongPassphrase => {
+                "use that of the first backup in this directory; if this is it, lineside-backup.json is damaged"
+            }
             Self::ShortPassphrase => "choose a longer one",
             Self::Newer(_) => "use that release, or a later one",
-            Self::Damaged(_) => "`lineside backup verify DIR` shows which backups are whole, and --backup NUMBER restores one",
+            Self::Damaged(_) => {
+                "`lineside backup verify DIR` shows which backups are whole, and --backup NUMBER restores one"
+            }
             Self::Outside(_) => "use a copy of the backup that has only its own files, and no links",
             Self::Changing(_) | Self::Busy => "try again later",
             Self::Hung(_) => "check the mount and its server",

@@ -59,7 +59,8 @@ pub fn extract(destination: &Destination, number: u64, to: &Path, scratch: &Path
         let path = to.join(name);
         let Some(stamp) = entry.stamp else { return create_directory(&path) };
         create_directory(path.parent().unwrap_or(to))?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(SECRET_MODE).open(&path).at(&path)?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(SECRET_MODE).open(&path).at(&path)?;
         for chunk in &entry.chunks {
             packs.copy(&[*chunk], &mut file, &path)?;
             unsynced += u64::from(chunk.bytes);

@@ -122,7 +122,7 @@ impl Snapshot {
     /// A link keeps a payload that the member deletes before it is copied.
     fn link_payloads(&self, db: &Connection, payloads: &Path, progress: &Progress) -> Result<u64> {
         let (links, mut gone) = (self.payloads(), 0);
-        fs::create_dir_all(&links).at(&links)?;
+        lineside_disk::make_private_subdirectory(&links).at(&links)?;
         let mut select = db.prepare(PAYLOADS)?;
         for name in select.query_map((), |row| row.get::<_, String>(0))? {
             let name = name?;

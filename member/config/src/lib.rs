@@ -45,8 +45,8 @@ pub use reload::{BrokerChange, ChangedKeys, changed_keys};
 pub use restored::{RESTORED_FILE, restored_settings};
 pub use revisions::next_counter;
 pub use sections::{
-    ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node, Preset,
-    host_name, usual_data_dir,
+    ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
+    Preset, host_name, usual_data_dir,
 };
 pub use show::{Style, sample, show_json, show_text};
 pub use stations::draft;

@@ -153,7 +153,11 @@ fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<Loaded
     loading.finish()
 }
 
-fn gathered<'a>(sources: &Sources, restored: Option<&Path>, pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>) -> Loading {
+fn gathered<'a>(
+    sources: &Sources,
+    restored: Option<&Path>,
+    pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>,
+) -> Loading {
     let mut loading = Loading::default();
     // A data directory that is closed to this user has no restored settings for it.
     let restored = restored.filter(|file| file.exists()).map(|file| (file, Layer::Restored));
@@ -161,7 +165,9 @@ fn gathered<'a>(sources: &Sources, restored: Option<&Path>, pushed: impl IntoIte
         match std::fs::read(file) {
             Ok(bytes) => loading.file(file, &bytes, layer),
             Err(error) => {
-                loading.mistakes.push(Mistake::Unreadable { file: file.to_owned(), reason: error.to_string() });
+                loading
+                    .mistakes
+                    .push(Mistake::Unreadable { file: file.to_owned(), reason: error.to_string() });
             }
         }
     }
@@ -249,7 +255,8 @@ impl Loading {
         };
         for (section, entries) in table {
             let is_array = matches!(entries.get_ref(), DeValue::Array(_));
-            if matches!(layer, Layer::Restored) && is_array && self.origins.contains_key(&**section.get_ref()) {
+            if matches!(layer, Layer::Restored) && is_array && self.origins.contains_key(&**section.get_ref())
+            {
                 continue;
             }
             let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes, .. } = self;

@@ -67,13 +67,19 @@ impl Restore {
         number: Option<u64>,
         has_token: bool,
     ) -> Result<Self, MemberError> {
-        let unreadable =
-            |error: BackupError| MemberError::new(FailureKind::Failed, NOTHING_RESTORED, &error, error.remedy());
+        let unreadable = |error: BackupError| {
+            MemberError::new(FailureKind::Failed, NOTHING_RESTORED, &error, error.remedy())
+        };
         let numbers = destination.numbers().map_err(unreadable)?;
         let number = number.or(numbers.last().copied()).unwrap_or_default();
         if !destination.summary(number).map_err(unreadable)?.has_ca && !has_token {
             let remedy = "on a CA host, run `lineside token create`, and add --join TOKEN here";
-            return Err(MemberError::new(FailureKind::Config, NOTHING_RESTORED, "the backup has no CA", remedy));
+            return Err(MemberError::new(
+                FailureKind::Config,
+                NOTHING_RESTORED,
+                "the backup has no CA",
+                remedy,
+            ));
         }
         let data_dir = config.data_dir();
         Self::check_empty(&config)?;
@@ -170,12 +176,19 @@ impl Restore {
         }
         let repository = absolute(self.config.models_dir())?;
         if has_models && models != repository {
-            notes.push(format!("the models are in {}: move them to {}", models.display(), repository.display()));
+            notes.push(format!(
+                "the models are in {}: move them to {}",
+                models.display(),
+                repository.display()
+            ));
         } else if has_models && old.sources.models.is_some() {
             notes.push(format!("the models are now in {}: start without --models", models.display()));
         }
         if let Some(name) = self.config.member.name.as_ref().filter(|name| **name != old.name) {
-            notes.push(format!("member.name is {name} here: remove it, or the stations of {} do not run", old.name));
+            notes.push(format!(
+                "member.name is {name} here: remove it, or the stations of {} do not run",
+                old.name
+            ));
         }
         Ok(notes)
     }
@@ -184,7 +197,8 @@ impl Restore {
     fn adapt_settings(&self, data_dir: &Path) -> io::Result<Vec<String>> {
         let (staged, old, mut notes) = (self.staged.path(), &self.summary, Vec::new());
         let read = |name: &str| fs::read(staged.join(name)).ok().and_then(|bytes| text::read(bytes).ok());
-        let (earlier, own) = (read(RESTORED_FILE).unwrap_or_default(), read(OWN_SETTINGS).unwrap_or_default());
+        let (earlier, own) =
+            (read(RESTORED_FILE).unwrap_or_default(), read(OWN_SETTINGS).unwrap_or_default());
         let mut elsewhere = old.sources.files.clone();
         elsewhere.retain(|_, file| !file.exists() && staged.join(copy_of(file)).exists());
         let mut unnamed = elsewhere.clone();

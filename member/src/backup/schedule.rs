@@ -79,7 +79,9 @@ impl BackupSchedule {
                 status.set(directory, attempts);
             }
             self.local.set_backup_time(status.newest());
-            if let Some(state) = self.local.set_diagnostics(subject::BACKUP, problems(&status, scheduled, now)) {
+            if let Some(state) =
+                self.local.set_diagnostics(subject::BACKUP, problems(&status, scheduled, now))
+            {
                 self.discovery.own(state);
             }
             tokio::select! {

@@ -30,7 +30,12 @@ use lineside_trust::{Agent, LocalAuthority, Refusals};
 use tokio::sync::{mpsc, watch};
 
 use super::{free_memory, reload::Reloader, running_member::RunningMember, watchdog::Watchdog};
-use crate::{backup::BackupSchedule, config::{Config, ConfigSource}, health::HealthMonitor, problems::Problems};
+use crate::{
+    backup::BackupSchedule,
+    config::{Config, ConfigSource},
+    health::HealthMonitor,
+    problems::Problems,
+};
 
 impl RunningMember {
     /// Keeps up to date what this member knows of the others, and what they know of it.

@@ -12,7 +12,7 @@
 //! just bench failover   what a lost server costs callers, beside nginx
 //! just bench json       reading a tensor from JSON, beside serde_json
 //! just bench start      cold start, forming a cluster, memory
-//! just bench station    from trigger to result, the cost of recording, searches
+//! just bench station    from trigger to result, the cost of recording, searches, backups
 //! ```
 //!
 //! Systems run in turn, A B B A, in one invocation, so that a machine whose speed drifts treats both alike; a system

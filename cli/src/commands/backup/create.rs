@@ -100,7 +100,9 @@ impl CreateArgs {
             output::note(format_args!("note: {note}"));
         }
         if shares_disk {
-            output::note("note: the backup is on the same disk as the data directory, and would be lost with it");
+            output::note(
+                "note: the backup is on the same disk as the data directory, and would be lost with it",
+            );
         }
         Ok(Exit::Ok)
     }
@@ -108,7 +110,11 @@ impl CreateArgs {
     /// The member knows best, since its flags are not this command's.
     fn sources(&self, config: &Config, source: &ConfigSource) -> Result<Sources, Failure> {
         let noted = Sources::read(&config.data_dir());
-        let noted = noted.or_fail(Exit::Failure, NO_BACKUP, "delete run/backup-sources.json, and restart the member")?;
+        let noted = noted.or_fail(
+            Exit::Failure,
+            NO_BACKUP,
+            "delete run/backup-sources.json, and restart the member",
+        )?;
         let mut config = config.clone();
         // Earlier releases note only their repository.
         let models = self.models.clone().or_else(|| running_here(&config).ok()?.models);
@@ -125,7 +131,10 @@ impl CreateArgs {
 fn describe(summary: &Summary, directory: &Path) -> String {
     let Summary { number, name, files, bytes, copied_bytes, .. } = summary;
     let (bytes, copied) = (size(*bytes), size(*copied_bytes));
-    format!("backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n", directory.display())
+    format!(
+        "backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n",
+        directory.display()
+    )
 }
 
 fn shares_disk(order: &Order) -> bool {

@@ -56,7 +56,8 @@ impl RestoreArgs {
         log::start(&Log { level: "warn".to_owned(), ..config.log.clone() });
         Restore::check_empty(&config)?;
         let passphrase = passphrase(self.passphrase_file.as_deref(), &config, || false)?;
-        let (directory, number, has_token, own) = (self.directory, self.backup, token.is_some(), config.clone());
+        let (directory, number, has_token, own) =
+            (self.directory, self.backup, token.is_some(), config.clone());
         let unpack = move |progress| -> Result<Restore, Failure> {
             let destination = Destination::open(&directory, &passphrase, progress);
             let destination = destination.map_err(|error| failure(NOTHING_RESTORED, &error))?;
@@ -65,8 +66,9 @@ impl RestoreArgs {
         let restore = watched(unpack, |_| {}).map_err(|error| failure(NOTHING_RESTORED, &error))??;
         let ca = PassphraseArgs { passphrase_file: self.ca_passphrase_file };
         let ca_passphrase = (!has_token && restore.is_ca_locked()).then(|| ca.present(&config)).transpose();
-        let ca_passphrase = ca_passphrase
-            .map_err(|failure| failure.or_else_try("name the CA key's passphrase with --ca-passphrase-file."))?;
+        let ca_passphrase = ca_passphrase.map_err(|failure| {
+            failure.or_else_try("name the CA key's passphrase with --ca-passphrase-file.")
+        })?;
         let restored = restore.finish(&ReplaceOptions {
             name: None,
             token: token.as_ref(),

@@ -6,7 +6,10 @@
 //! | the image check of 5 megapixels | none | under 2 ms |
 //! | predictions with recording | a member without | under 5 % less throughput |
 //! | searches in a million records | none | under 200 ms for the slowest filter |
+//! | a first backup | `cp -a` and `sync` | at most twice the time, and ten times the data in the same memory |
+//! | from trigger to result during backups | the same without | under 5 ms more at p99 |
 
+mod backup;
 mod image_check;
 mod recording;
 mod search;
@@ -50,6 +53,7 @@ enum Case {
     ImageCheck,
     Recording,
     Search,
+    Backup,
 }
 
 /// What every case needs.
@@ -68,13 +72,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let bench = Bench { args, binary: member::binary(args.lineside.clone())?, library, runtime };
-    for case in [Case::Trigger, Case::ImageCheck, Case::Recording, Case::Search] {
+    for case in [Case::Trigger, Case::ImageCheck, Case::Recording, Case::Search, Case::Backup] {
         match case {
             _ if args.only.is_some_and(|only| only != case) => {}
             Case::Trigger => trigger::run(&bench)?,
             Case::ImageCheck => image_check::run()?,
             Case::Recording => recording::run(&bench)?,
             Case::Search => search::run(&bench)?,
+            Case::Backup => backup::run(&bench)?,
         }
     }
     Ok(())

@@ -115,7 +115,7 @@ async fn fill(directory: &Path, since_ms: u64, count: u64) -> anyhow::Result<u64
 }
 
 /// Eight stations with four models, which go through twenty versions. The rare values are the oldest.
-fn record(index: u64, count: u64, random: &mut StdRng) -> NewRecord {
+pub(super) fn record(index: u64, count: u64, random: &mut StdRng) -> NewRecord {
     let station = index % 8;
     let verdict = match random.random_range(0..1000) {
         0 => Verdict::Error,

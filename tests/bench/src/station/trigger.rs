@@ -14,16 +14,16 @@ use super::{
     up::{NAME, Up, now_ms},
 };
 
-const STATION: &str = "belt";
+pub(super) const STATION: &str = "belt";
 /// Parts before those that count.
 const WARM_UP: usize = 20;
 /// The PLC's pause between two reads. Without one, it would take a core from the inference.
 const POLL: Duration = Duration::from_micros(1);
 
 /// One part's times, in milliseconds.
-struct Times {
+pub(super) struct Times {
     /// By the PLC's clock.
-    total: f64,
+    pub(super) total: f64,
     /// By the station's clock, as is `inference`.
     frame_wait: f64,
     inference: f64,
@@ -48,7 +48,7 @@ pub(super) fn run(bench: &Bench<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn inspect(up: &Up, camera: &Camera, triggers: u16) -> anyhow::Result<Vec<Times>> {
+pub(super) async fn inspect(up: &Up, camera: &Camera, triggers: u16) -> anyhow::Result<Vec<Times>> {
     let (mut http, since_ms) = (Http::new(up.http), now_ms());
     let mut plc = Plc::connect(station_address(&mut http, STATION).await?, POLL).await?;
     let mut parts = Vec::new();
