@@ -234,3 +234,27 @@ def test_a_member_without_the_ca_is_replaced_with_a_token(tmp_path, nas):
         new.arguments += ["--seed", press.address["members"]]
         with new:
             press.wait_until(lambda: request(press.http, "GET", f"/v1/predictions/{job}").json().get("status") == "succeeded")
+
+
+@pytest.mark.full
+def test_a_restored_ca_host_learns_later_revocations_from_a_survivor(tmp_path, nas):
+    weld = Member(tmp_path, "weld")
+    with machine(tmp_path, "press", "") as press:
+        weld.join_token = press.command("token", "create")["token"]
+        with weld:
+            keys = {name: press.command("keys", "create", "--name", name) for name in ["anna", "bert"]}
+            knows = lambda member, name: member.fetch("/v2", headers={"X-Api-Key": keys[name]["key"]})
+            weld.wait_until(lambda: knows(weld, "bert"))
+            press.command("backup", *nas)
+            press.command("keys", "revoke", "bert")
+            weld.wait_until(lambda: not knows(weld, "bert"))
+        destroy(press)
+
+    new = spare(tmp_path)
+    new.arguments += ["--seed", weld.address["members"]]
+    assert new.command("restore", *nas)["identity"]["revocation"] == "revoked_on_contact"
+    with new:
+        assert "restored from a backup" in new.run("keys", "create", "--name", "early").stderr
+        with weld:
+            new.wait_until(lambda: new.run("keys", "create", "--name", "late").returncode == 0)
+            new.wait_until(lambda: all(knows(member, "anna") and not knows(member, "bert") for member in [new, weld]))
