@@ -1,6 +1,7 @@
 //! One shard's loop: takes connections, serves them, and at the end lets them finish.
 
 mod connection;
+pub(crate) mod handover;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -15,7 +16,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::connection::{AcceptedConn, Serves};
+use self::{
+    connection::{AcceptedConn, Serves},
+    handover::Handover,
+};
 use crate::conn_guard::plain_response;
 
 /// Connections beyond the limit that are told so, at one time; further ones are closed without a word.
@@ -47,6 +51,8 @@ pub(crate) struct Listeners {
     pub(crate) grpc: Option<TcpListener>,
     /// The port of the first.
     pub(crate) http_port: u16,
+    /// The same for all shards.
+    pub(crate) handover: Arc<Handover>,
 }
 
 /// Serves until the gateway's order to leave and for the notice after it, then until every request has ended or
@@ -56,7 +62,8 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
     let mut turned_away = JoinSet::new();
     let mut forget = tokio::time::interval_at(Instant::now() + FORGET_EVERY, FORGET_EVERY);
     let closing = CancellationToken::new();
-    let mut left = std::pin::pin!(leave(&shard));
+    let mut left = Box::pin(leave(&shard, &listeners));
+    let virtual_ip = shard.shared.config().virtual_ip;
     let only_grpc = Serves::Grpc { http: listeners.http_port };
     loop {
         let event = tokio::select! {
@@ -72,8 +79,14 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
                 Ok(place) => {
                     let shard = Arc::clone(&shard);
                     let closing = closing.clone();
+                    let is_virtual = virtual_ip
+                        .is_some_and(|ip| stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == ip));
                     let accepted = AcceptedConn { stream, peer, serves, shard, closing, place };
-                    connections.spawn(connection::serve(accepted));
+                    if is_virtual {
+                        connections.spawn(listeners.handover.serve(accepted));
+                    } else {
+                        connections.spawn(connection::serve(accepted));
+                    }
                 }
                 Err(why) if turned_away.len() < TURNED_AWAY_MAX => {
                     turned_away.spawn(async move { turn_away(stream, &too_many(why)).await });
@@ -91,6 +104,7 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
             Event::Leave => break,
         }
     }
+    drop(left);
     drop(listeners);
     closing.cancel();
     let drained = async {
@@ -107,12 +121,14 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
     }
 }
 
-/// Waits for the order to leave, tells it, and gives those who look a moment to see it.
-async fn leave(shard: &Shard) {
+/// Waits for the order to leave, tells it, and gives those who look a moment to see it. A virtual IP moves first.
+async fn leave(shard: &Shard, listeners: &Listeners) {
     shard.leaving.cancelled().await;
     shard.shared.leave();
-    let notice = shard.shared.config().notice;
-    tokio::time::sleep(notice).await;
+    let (notice, virtual_ip) = (shard.shared.config().notice, shard.shared.config().virtual_ip);
+    let Some(ip) = virtual_ip else { return tokio::time::sleep(notice).await };
+    let sockets: Vec<_> = std::iter::once(&listeners.http).chain(&listeners.grpc).collect();
+    listeners.handover.run(ip, &sockets, &shard.shared).await;
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {

@@ -465,7 +465,15 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             }
         }
         Endpoint::Health => health::health(&shard.shared.checks(&*shard.cluster), id),
-        Endpoint::Ready => health::ready(&shard.shared.checks(&*shard.cluster), &ProbeQuery::of(query), id),
+        Endpoint::Ready => {
+            let asked = ProbeQuery::of(query);
+            let checks = if asked.is_for_virtual_ip {
+                shard.shared.virtual_ip_checks(&*shard.cluster)
+            } else {
+                shard.shared.checks(&*shard.cluster)
+            };
+            health::ready(&checks, &asked, id)
+        }
         _ => health::live(&ProbeQuery::of(query)),
     }
 }

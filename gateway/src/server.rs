@@ -22,7 +22,10 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::{accept, router};
+use crate::{
+    accept::{self, handover::Handover},
+    router,
+};
 
 /// Connections that may wait to be accepted: a burst of a whole line's machines after a power cut.
 const BACKLOG: i32 = 1024;
@@ -145,8 +148,10 @@ impl GatewayServer {
         let cluster = Arc::new(self.cluster);
         let mut shards = FuturesUnordered::new();
         let mut grpc = self.grpc.into_iter().flat_map(|port| port.listeners);
+        let handover = Arc::new(Handover::default());
         for (shard, http) in self.http.listeners.into_iter().enumerate() {
-            let sockets = Sockets { http, grpc: grpc.next(), http_port: self.http.address.port() };
+            let (http_port, handover) = (self.http.address.port(), Arc::clone(&handover));
+            let sockets = Sockets { http, grpc: grpc.next(), http_port, handover };
             let (done, ended) = oneshot::channel();
             let cluster = Arc::clone(&cluster);
             let services = Arc::clone(&self.services);
@@ -159,6 +164,8 @@ impl GatewayServer {
             started.map_err(|error| GatewayError::Start { shard, reason: error.to_string() })?;
             shards.push(until_ended(shard, ended));
         }
+        // Its sockets close with the listeners.
+        drop(handover);
         if let Some(jobs) = self.services.jobs().cloned() {
             // Behind the last shard.
             let shard = shards.len();
@@ -267,13 +274,14 @@ struct Sockets {
     http: TcpListener,
     grpc: Option<TcpListener>,
     http_port: u16,
+    handover: Arc<Handover>,
 }
 
 impl Sockets {
     fn watched(self) -> io::Result<accept::Listeners> {
         let grpc = self.grpc.map(tokio::net::TcpListener::from_std).transpose()?;
         let http = tokio::net::TcpListener::from_std(self.http)?;
-        Ok(accept::Listeners { http, grpc, http_port: self.http_port })
+        Ok(accept::Listeners { http, grpc, http_port: self.http_port, handover: self.handover })
     }
 }
 

@@ -166,6 +166,11 @@ impl HealthMonitor {
         let worker = FileWorker::default();
         loop {
             self.publish(subject::CLOCK, Vec::from_iter(machine::clock(self.clock.behind())));
+            if let Some(gateway) = &self.gateway {
+                let ip = gateway.shared.config().virtual_ip;
+                let unchecked = ip.filter(|_| !gateway.shared.virtual_ip.take_checked());
+                self.publish(subject::VIRTUAL_IP, Vec::from_iter(unchecked.map(machine::no_keepalived)));
+            }
             let mut files = self.settings.borrow().files();
             if !files.is_empty() {
                 let empty = worker

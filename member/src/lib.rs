@@ -62,7 +62,7 @@ pub use lineside_member_control::{
         restore::{OldIdentity, ReplaceOptions, Replaced, replace_identity},
     },
     cluster::{
-        address::{AddressFile, reachable},
+        address::{AddressFile, cards_for, reachable},
         clock_skew::{agreed, is_apart},
     },
     cordon::DrainSignal,

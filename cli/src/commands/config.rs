@@ -1,6 +1,7 @@
-//! `lineside config check | show | push | history | undo`.
+//! `lineside config check | show | push | history | undo | keepalived`.
 
 mod history;
+mod keepalived;
 pub(super) mod push;
 mod rolling;
 
@@ -28,6 +29,8 @@ pub(crate) enum ConfigCommand {
     History(history::HistoryArgs),
     /// Undo the last push with a new one; a second undo restores it
     Undo(history::UndoArgs),
+    /// Print keepalived's configuration for this machine, for a virtual IP
+    Keepalived(keepalived::KeepalivedArgs),
 }
 
 /// `lineside config check`.
@@ -63,6 +66,7 @@ impl ConfigCommand {
             Self::Push(args) => args.run(),
             Self::History(args) => args.run(),
             Self::Undo(args) => args.run(),
+            Self::Keepalived(args) => args.run(),
         }
     }
 }

@@ -7,7 +7,7 @@
 pub mod network;
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     num::{NonZeroU8, NonZeroU32},
     path::PathBuf,
     sync::Arc,
@@ -75,6 +75,10 @@ pub struct GatewayConfig {
     pub tls_only: bool,
     /// What the cluster's certificate for HTTPS is good for; `None` finds out.
     pub tls_names: Option<Vec<String>>,
+    /// The address that keepalived moves between the gateways.
+    pub virtual_ip: Option<IpAddr>,
+    /// Its host name, for the cluster's certificate.
+    pub virtual_ip_name: Option<String>,
     /// Proxies whose `X-Forwarded-For` is believed.
     pub trusted_proxies: Vec<Network>,
     /// Hosts, origins and patterns of both, whose web pages may send requests and read responses.
@@ -195,6 +199,8 @@ impl Default for GatewayConfig {
             tls_key: None,
             tls_only: false,
             tls_names: None,
+            virtual_ip: None,
+            virtual_ip_name: None,
             trusted_proxies: Vec::new(),
             allowed_origins: Vec::new(),
             shared_memory: false,
@@ -262,6 +268,11 @@ impl GatewayConfig {
 
     pub fn set_model_rate(&mut self, rate: f64) {
         (self.model_rate_per_second, self.model_rate_fraction) = (rate as u32, rate.fract());
+    }
+
+    /// The virtual IP and its host name, as far as they are set. The cluster's certificate has them beside its other names.
+    pub fn virtual_names(&self) -> impl Iterator<Item = String> {
+        self.virtual_ip.map(|ip| ip.to_string()).into_iter().chain(self.virtual_ip_name.clone())
     }
 }
 

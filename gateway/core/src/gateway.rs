@@ -1,6 +1,7 @@
 //! One shard's view of the gateway.
 
 pub mod shared;
+pub mod virtual_ip;
 
 use std::sync::Arc;
 

@@ -182,13 +182,19 @@ pub(super) fn parameter(place: &str, name: &str, schema: Value, about: &str) -> 
 }
 
 fn all_parameters() -> Map<String, Value> {
-    let topics = [parameters(), super::records::parameters()];
+    let topics = [parameters(), virtual_ip_parameter(), super::records::parameters()];
     topics
         .iter()
         .filter_map(Value::as_object)
         .flatten()
         .map(|(name, one)| (name.clone(), one.clone()))
         .collect()
+}
+
+fn virtual_ip_parameter() -> Value {
+    let flag = json!({"type": "string", "enum": ["", "1", "0"]});
+    let about = "Check whether this machine may hold the virtual IP; for keepalived.";
+    json!({"VirtualIp": parameter("query", "virtual-ip", flag, about)})
 }
 
 fn parameters() -> Value {

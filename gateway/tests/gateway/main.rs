@@ -50,4 +50,5 @@ mod tasks;
 mod texts;
 mod tls;
 mod turns;
+mod virtual_ip;
 mod webhooks;

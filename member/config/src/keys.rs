@@ -1,6 +1,11 @@
 //! The table of settings: one row per key.
 
-use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    ops::RangeInclusive,
+    path::PathBuf,
+    time::Duration,
+};
 
 use lineside_certs::WebName;
 use lineside_gateway::{Network, is_origin_pattern};
@@ -314,6 +319,13 @@ invalid."
         if |names: &Option<Vec<String>>| names.as_ref().is_none_or(|names| is_web_names(names));
     "With \"cluster\", the names and addresses in the certificate. \"auto\" is `HOST.local`, localhost,
 loopback and the advertised address."
+    gateway.virtual_ip: "an IP address that no machine has as its own, or \"none\"" as OrNone,
+        if |ip: &Option<IpAddr>| ip.is_none_or(|ip| !ip.is_unspecified() && !ip.is_multicast());
+    "The address that keepalived moves between the gateways. With \"cluster\", the certificate names it too.
+See docs/operations/virtual-ip.md."
+    gateway.virtual_ip_name: live "a name that `tls_names` allows, or \"none\"" as OrNone,
+        if |name: &Option<String>| name.as_ref().is_none_or(|name| matches!(name.parse::<WebName>(), Ok(WebName::Dns(_))));
+    "With \"cluster\", the host name of that address, which the certificate names too."
     gateway.trusted_proxies: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
         if |proxies: &Vec<Network>| proxies.len() <= PROXIES_MAX;
     "Proxies whose `X-Forwarded-For` is trusted. They can claim any client address."
@@ -602,6 +614,9 @@ mod tests {
             ("gateway.tls_names", "press.example.com"),
             ("gateway.tls_names", "8.8.8.8"),
             ("gateway.tls_names", ""),
+            ("gateway.virtual_ip", "10.0.0.100/24"),
+            ("gateway.virtual_ip", "0.0.0.0"),
+            ("gateway.virtual_ip_name", "vision.example.com"),
             ("gateway.trusted_proxies", "10.0.0.0/33"),
             ("gateway.keys", "none"),
             ("gateway.model_control", "admin"),

@@ -9,9 +9,11 @@ use std::{
 };
 
 use lineside_brokers::BrokerConfig;
+use lineside_certs::WebName;
 use lineside_disk::text;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
+use lineside_wire::WEB_NAMES_MAX;
 use toml::de::{DeTable, DeValue};
 
 use super::{
@@ -362,6 +364,7 @@ impl Loading {
         self.limit_chunks();
         self.check_ejection();
         self.check_tls();
+        self.check_virtual_ip();
         self.check_ports();
         self.check_jobs();
         self.check_brokers();
@@ -468,6 +471,39 @@ impl Loading {
             let why =
                 "plain HTTP is rejected, and gateway.tls is \"off\": no client could connect".to_owned();
             self.conflict(&["gateway.tls_only", "gateway.tls"], why, "set gateway.tls, or leave it out");
+        }
+    }
+
+    fn check_virtual_ip(&mut self) {
+        let gateway = self.config.gateway.clone();
+        if gateway.tls != Tls::Cluster && gateway.virtual_ip_name.is_some() {
+            let why = "it is set, and only used where gateway.tls is \"cluster\"".to_owned();
+            self.conflict(
+                &["gateway.virtual_ip_name"],
+                why,
+                "set gateway.tls to \"cluster\", or leave it out",
+            );
+        }
+        if WEB_NAMES_MAX < gateway.tls_names.as_ref().map_or(0, Vec::len) + gateway.virtual_names().count() {
+            let why =
+                format!("with the virtual IP and its name, a certificate would exceed {WEB_NAMES_MAX} names");
+            self.conflict(&["gateway.tls_names"], why, "shorten the list");
+        }
+        let Some(ip) = gateway.virtual_ip else { return };
+        if gateway.tls == Tls::Cluster && ip.to_string().parse::<WebName>().is_err() {
+            let why = format!("{ip} is a public address, which the cluster's CA does not sign");
+            self.conflict(
+                &["gateway.virtual_ip"],
+                why,
+                "choose a private one, or set gateway.tls to \"files\"",
+            );
+        }
+        for own in std::iter::once(gateway.http).chain(gateway.grpc) {
+            if !own.ip().is_unspecified() || (ip.is_ipv6() && own.is_ipv4()) {
+                let why = format!("the gateway listens at {own}, and so not at {ip}");
+                let remedy = "give gateway.http and gateway.grpc the address 0.0.0.0, or [::] for IPv6";
+                self.conflict(&["gateway.virtual_ip"], why, remedy);
+            }
         }
     }
 

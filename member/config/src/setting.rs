@@ -353,6 +353,16 @@ impl Setting for SocketAddr {
     }
 }
 
+impl Setting for IpAddr {
+    fn read(raw: &Raw) -> Option<Self> {
+        raw.text()?.parse::<Self>().ok().map(|ip| ip.to_canonical())
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::String(self.to_string())
+    }
+}
+
 impl Setting for Network {
     fn read(raw: &Raw) -> Option<Self> {
         raw.text()?.parse().ok()

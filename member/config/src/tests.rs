@@ -176,6 +176,10 @@ fn settings_of_https_that_do_not_fit_together_are_conflicts() {
         ("tls_only = true", "gateway.tls_only"),
         ("tls_names = [\"press.local\"]", "gateway.tls_names"),
         ("grpc = \"127.0.0.1:8080\"", "gateway.grpc"),
+        ("virtual_ip_name = 'vision.lan'", "gateway.virtual_ip_name"),
+        ("tls = 'cluster'\nvirtual_ip = '192.0.2.9'", "gateway.virtual_ip"),
+        ("http = '10.0.0.7:8080'\nvirtual_ip = '10.0.0.100'", "gateway.virtual_ip"),
+        ("virtual_ip = 'fd00::100'", "gateway.virtual_ip"),
     ] {
         let mistake = only_mistake(&format!("[gateway]\n{text}\n"));
         let Mistake::Conflict { key: found, place, .. } = &mistake else { panic!("{text}: {mistake:?}") };
@@ -186,9 +190,21 @@ fn settings_of_https_that_do_not_fit_together_are_conflicts() {
         "tls = \"files\"\ntls_certificate = \"/c\"\ntls_key = \"/k\"\ntls_only = true",
         "tls = \"cluster\"\ntls_names = [\"press.local\", \"10.0.0.7\"]",
         "http = \"127.0.0.1:0\"\ngrpc = \"127.0.0.1:0\"",
+        "tls = 'cluster'\nvirtual_ip = '10.0.0.100'\nvirtual_ip_name = 'vision.lan'",
+        "http = '[::]:8080'\nvirtual_ip = '2001:db8::100'",
     ] {
         assert!(from_text(&format!("[gateway]\n{text}\n")).is_ok(), "{text}");
     }
+}
+
+#[test]
+fn the_virtual_ip_counts_among_the_names_of_a_certificate() {
+    let with = |count: usize| {
+        let names = vec!["press.lan"; count];
+        format!("[gateway]\ntls = 'cluster'\nvirtual_ip = '10.0.0.100'\ntls_names = {names:?}")
+    };
+    assert!(from_text(&with(15)).is_ok());
+    assert!(matches!(only_mistake(&with(16)), Mistake::Conflict { key, .. } if key == "gateway.tls_names"));
 }
 
 #[test]

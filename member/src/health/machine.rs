@@ -1,6 +1,6 @@
-//! Reports what is wrong with this machine itself: its clock, and the files that its settings name. Pure.
+//! Reports what is wrong with this machine itself: its clock, keepalived, and the files that its settings name. Pure.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use lineside_diagnosis::{CLOCK_APART_MAX, subject};
 use lineside_wire::{Diagnostic, Severity};
@@ -17,6 +17,14 @@ pub(super) fn clock(behind: Option<Duration>) -> Option<Diagnostic> {
     let message =
         format!("{message}, so records and jobs get wrong times: set the clock, and check its battery");
     Some(Diagnostic { severity: Severity::Problem, about: subject::CLOCK.to_owned(), model: None, message })
+}
+
+pub(super) fn no_keepalived(ip: IpAddr) -> Diagnostic {
+    let message = format!(
+        "keepalived does not check this gateway, so {ip} cannot move to it: install keepalived and curl, and start it \
+         with the output of `lineside config keepalived` there"
+    );
+    Diagnostic { severity: Severity::Warning, about: subject::VIRTUAL_IP.to_owned(), model: None, message }
 }
 
 pub(super) fn empty_file(file: &NamedFile) -> Diagnostic {

@@ -149,8 +149,7 @@ fn assemble(
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
     let sockets = base.bind(&service, own.book())?;
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
-    let bound =
-        address::Sockets { advertise: config.member.advertise, members: sockets.mesh.local_addr(), http };
+    let bound = address::Sockets::of(config, sockets.mesh.local_addr(), http);
     let reachable = own.begin(&base.local, bound, &seeds);
     let addresses = AddressFile::new(config, identity.node(), bound, grpc, reachable);
     let mut running = base.join(opened, sockets, service, node, data_dir)?;

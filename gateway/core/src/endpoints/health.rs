@@ -2,6 +2,7 @@
 //!
 //! Without a query the response is JSON. `?verbose` gives a line for each check, as those who run Kubernetes know them, and
 //! `?exclude=NAME` leaves a check out: for a probe that must not follow what an operator does on purpose.
+//! `?virtual-ip` asks for keepalived's checks in place of a load balancer's.
 
 use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
@@ -18,6 +19,8 @@ const EXCLUDED_MAX: usize = 16;
 /// What the query of a probe asks for.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ProbeQuery<'a> {
+    /// Whether keepalived asks.
+    pub is_for_virtual_ip: bool,
     verbose: bool,
     excluded: Vec<&'a str>,
 }
@@ -29,6 +32,7 @@ impl<'a> ProbeQuery<'a> {
         for part in query.unwrap_or_default().split('&') {
             match part.split_once('=').unwrap_or((part, "")) {
                 ("verbose", value) => asked.verbose = !matches!(value, "0" | "false"),
+                ("virtual-ip", value) => asked.is_for_virtual_ip = !matches!(value, "0" | "false"),
                 ("exclude", name) if asked.excluded.len() < EXCLUDED_MAX => asked.excluded.push(name),
                 _ => {}
             }

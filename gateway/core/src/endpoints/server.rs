@@ -14,7 +14,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Ready, "ready", "Server", "ready", &["/readyz", "/v2/health/ready"])
         .says("Check readiness", "503 with the reason if the gateway is not ready.")
         .free()
-        .with(&["Verbose", "Exclude"])
+        .with(&["Verbose", "Exclude", "VirtualIp"])
         .gives(&[(JSON, "Ready"), (TEXT, "Text")])
         .refuses(&[503]),
     Operation::get(Endpoint::Health, "health", "Server", "health", &["/health"])

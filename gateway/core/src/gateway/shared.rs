@@ -15,6 +15,7 @@ use lineside_certs::Clock;
 use lineside_wire::ModelName;
 use tokio::time::Instant;
 
+use super::virtual_ip::VirtualIp;
 use crate::{
     admission::{
         auth::{Auth, Caller},
@@ -65,6 +66,7 @@ pub struct Shared {
     pub recent: Recent,
     /// Whoever keeps or watches predictions.
     pub observers: Observers,
+    pub virtual_ip: VirtualIp,
     leaving: AtomicBool,
 }
 
@@ -95,6 +97,7 @@ impl Shared {
             turns: Turns::default(),
             recent: Recent::default(),
             observers: Observers::default(),
+            virtual_ip: VirtualIp::default(),
             reloading: Mutex::default(),
             leaving: AtomicBool::new(false),
             config,
@@ -180,6 +183,21 @@ impl Shared {
     pub fn checks(&self, cluster: &dyn Cluster) -> Vec<Check> {
         let mut checks = vec![Check::new("not-draining", self.stays())];
         checks.extend(cluster.checks());
+        checks
+    }
+
+    /// The checks that decide whether this machine may hold the virtual IP.
+    pub fn virtual_ip_checks(&self, cluster: &dyn Cluster) -> Vec<Check> {
+        let mut checks = vec![self.virtual_ip.check(self.config().virtual_ip.is_some())];
+        // A gateway that leaves is not ready, but keeps the address until its connections have ended.
+        if !self.is_leaving() {
+            let open = self.auth.is_open().map_err(|fault| fault.message);
+            checks.push(Check::new("not-draining", open));
+            checks.extend(cluster.checks());
+            if self.tls.as_ref().is_some_and(|tls| tls.is_pending()) {
+                checks.push(Check::new("https", Err("there is no HTTPS certificate yet".to_owned())));
+            }
+        }
         checks
     }
 

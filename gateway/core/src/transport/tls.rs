@@ -119,6 +119,11 @@ impl WebTls {
         Ok(())
     }
 
+    /// Whether the first certificate is still to come.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.ends.load(Ordering::Relaxed) == 0
+    }
+
     /// Time until the certificate ends; zero when it has ended, or while there is none.
     #[must_use]
     pub fn left(&self, now: SystemTime) -> Duration {

@@ -255,13 +255,3 @@ impl Setting for u16 {
         i64::from(*self).into()
     }
 }
-
-impl Setting for IpAddr {
-    fn read(raw: &Raw) -> Option<Self> {
-        String::read(raw)?.parse().ok()
-    }
-
-    fn write(&self) -> toml::Value {
-        self.to_string().into()
-    }
-}

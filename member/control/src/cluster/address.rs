@@ -11,6 +11,7 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use self::choice::{Choice, Interface, PeerCounts};
+pub use self::system::cards_for;
 
 /// Addresses that are told to a machine that is to reach this member: it tries them in turn, and a line that a person
 /// carries must not wrap for ever.
@@ -20,7 +21,7 @@ const REACHABLE_MAX: usize = 4;
 /// the other usable interfaces. Loopback only where it listens there alone; none without a network, and none while the
 /// port is not known.
 pub fn reachable(config: &Config) -> Vec<SocketAddr> {
-    let sockets = Sockets { advertise: config.member.advertise, members: config.member.listen, http: None };
+    let sockets = Sockets::of(config, config.member.listen, None);
     sockets.reachable(&Choice::default().look(&sockets.interfaces(), &PeerCounts::new()))
 }
 
@@ -32,9 +33,15 @@ pub struct Sockets {
     pub advertise: Option<SocketAddr>,
     pub members: SocketAddr,
     pub http: Option<SocketAddr>,
+    /// Never offered: it may lead to another machine at any moment.
+    virtual_ip: Option<IpAddr>,
 }
 
 impl Sockets {
+    pub const fn of(config: &Config, members: SocketAddr, http: Option<SocketAddr>) -> Self {
+        Self { advertise: config.member.advertise, members, http, virtual_ip: config.gateway.virtual_ip }
+    }
+
     /// Returns whether the member chooses its address: it is neither set nor bound to.
     pub(crate) const fn chooses(&self) -> bool {
         self.advertise.is_none() && self.members.ip().is_unspecified()
@@ -42,7 +49,9 @@ impl Sockets {
 
     /// Returns the interfaces to choose from.
     pub(crate) fn interfaces(&self) -> Vec<Interface> {
-        system::interfaces(self.members.is_ipv6())
+        let mut interfaces = system::interfaces(self.members.is_ipv6());
+        interfaces.retain(|interface| Some(interface.ip) != self.virtual_ip);
+        interfaces
     }
 
     /// Returns the address to announce; `None` when only this machine could reach it.
@@ -158,7 +167,8 @@ mod tests {
     }
 
     fn sockets(advertise: Option<&str>, members: &str, http: &str) -> Sockets {
-        Sockets { advertise: advertise.map(address), members: address(members), http: Some(address(http)) }
+        let unset = Sockets::of(&Config::default(), address(members), Some(address(http)));
+        Sockets { advertise: advertise.map(address), ..unset }
     }
 
     /// The addresses for members, then that for HTTP.

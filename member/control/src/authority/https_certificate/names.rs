@@ -10,13 +10,15 @@ use lineside_member_config::{Config, host_name};
 
 /// The names and addresses that are set, else those by which clients can be expected to dial: the host's name under
 /// `.local`, the address that the others are told, and this machine itself. What the authority does not speak for is
-/// left out.
+/// left out. The virtual IP and its name come in addition.
 pub(super) fn wanted(config: &Config, told: IpAddr) -> BTreeSet<WebName> {
-    match &config.gateway.tls_names {
+    let mut names: BTreeSet<WebName> = match &config.gateway.tls_names {
         // Each was read when the settings were checked.
         Some(names) => names.iter().filter_map(|name| name.parse().ok()).collect(),
         None => usual(&host_name(), told, config.gateway.http.ip()),
-    }
+    };
+    names.extend(config.gateway.virtual_names().filter_map(|name| name.parse::<WebName>().ok()));
+    names
 }
 
 fn usual(host: &str, told: IpAddr, served: IpAddr) -> BTreeSet<WebName> {
@@ -51,6 +53,19 @@ mod tests {
         let names = usual("gateway.example.org", [8, 8, 8, 8].into(), Ipv4Addr::LOCALHOST.into());
         assert_eq!(texts(&names), ["127.0.0.1", "::1", "gateway.local", "localhost"]);
         assert_eq!(texts(&usual("a_b", Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into())).len(), 3);
+    }
+
+    #[test]
+    fn the_virtual_ip_and_its_name_are_added_to_the_usual_names_and_to_a_list() {
+        let mut config = Config::default();
+        config.gateway.virtual_ip = Some([10, 0, 0, 100].into());
+        config.gateway.virtual_ip_name = Some("vision.lan".to_owned());
+        let names = texts(&wanted(&config, [10, 0, 0, 7].into()));
+        for name in ["10.0.0.7", "10.0.0.100", "localhost", "vision.lan"] {
+            assert!(names.contains(&name.to_owned()), "{name} in {names:?}");
+        }
+        config.gateway.tls_names = Some(vec!["press.lan".to_owned()]);
+        assert_eq!(texts(&wanted(&config, [10, 0, 0, 7].into())), ["10.0.0.100", "press.lan", "vision.lan"]);
     }
 
     #[test]

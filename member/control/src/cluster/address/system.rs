@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use if_addrs::IfOperStatus;
+use if_addrs::{IfAddr, IfOperStatus};
+use lineside_gateway::Network;
 
 use super::choice::{Interface, Kind};
 
@@ -33,6 +34,21 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
         has_default_route: routed.contains(&interface.ip()),
     });
     described.collect()
+}
+
+/// Returns the name and the address of each card that has another address in the subnet of `ip`.
+pub fn cards_for(ip: IpAddr) -> Vec<(String, IpAddr)> {
+    let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let in_subnet = found.filter(|card| {
+        let prefix = match &card.addr {
+            IfAddr::V4(own) => own.prefixlen,
+            IfAddr::V6(own) => own.prefixlen,
+        };
+        let subnet = format!("{}/{prefix}", card.ip()).parse::<Network>();
+        card.ip() != ip && subnet.is_ok_and(|subnet| subnet.contains(ip))
+    });
+    // An address with a label is listed as `eth0:1`.
+    in_subnet.map(|card| (card.name.split(':').next().unwrap_or_default().to_owned(), card.ip())).collect()
 }
 
 /// Returns the own address from which packets to `peer` would leave. Connecting a UDP socket sends nothing.
