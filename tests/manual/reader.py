@@ -9,8 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from harness import ROOT
+from harness.lan import Lan
+from harness.virtual_ip import Keepalived
 from hub import mirror
-from lan import Lan
 from steps import ANY, DEFAULT_MACHINE, Command, Directive, File, Step, parse
 from terminal import Terminal
 
@@ -57,6 +58,10 @@ class Reader:
                     subprocess.run([ROOT / "tests/debian", *packages.split()], check=True)
                 case Directive("plug" | "unplug" as action, machine):
                     self.lan.plug(machine, action == "plug")
+                case Directive("keepalived", machines):
+                    for machine in machines.split():
+                        configuration = self.terminal(machine).path("keepalived.conf").read_text()
+                        self.lan.cleanup.enter_context(Keepalived(self.lan, machine, self.directory, configuration))
                 case Directive("screenshot", argument):
                     self.screenshot(*argument.split(maxsplit=2))
 

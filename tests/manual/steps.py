@@ -7,7 +7,8 @@ from typing import Any
 
 ANY = "…"
 DEFAULT_MACHINE = "press"
-BLOCK_OR_DIRECTIVE = re.compile(r"^```(\w*)\n(.*?)^```$|^<!-- (continues|needs|plug|unplug|screenshot): (.*?) -->$", re.M | re.S)
+DIRECTIVES = "continues|needs|plug|unplug|keepalived|screenshot"
+BLOCK_OR_DIRECTIVE = re.compile(rf"^```(\w*)\n(.*?)^```$|^<!-- ({DIRECTIVES}): (.*?) -->$", re.M | re.S)
 SAVED = re.compile(r"\b(as|to)\s+`([^`\s]*\.\w+)`:\n\n\Z")
 PROMPT = re.compile(r"([a-z]*)\$ (.*)")
 EXIT_CODE = re.compile(r"# exits with (\d+)$")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from harness import poll
-from lan import child_of
+from harness.lan import child_of
 from steps import Command, File
 
 # Members start, load models and find each other meanwhile.

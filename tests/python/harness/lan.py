@@ -5,13 +5,14 @@ import ctypes
 import socket
 import subprocess
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import wait_until
+from .process import wait_until
 
 SWITCH = "10.0.0.1"
 ADDRESSES = {"press": "10.0.0.7", "weld": "10.0.0.8", "paint": "10.0.0.9", "hq": "10.0.0.10", "laptop": "10.0.0.11"}
+# For keepalived.
+VIRTUAL_IP, VIRTUAL_NAME = "10.0.0.100", "vision.lan"
 CLONE_NEWNET = 0x4000_0000
 
 
@@ -28,6 +29,16 @@ class Namespaces:
         batch = ["nsenter", "--net", f"--target={self.pid}", "ip", "-batch", "-"]
         subprocess.run(batch, input="\n".join(commands), text=True, check=True)
 
+    @contextlib.contextmanager
+    def network(self) -> Iterator[None]:
+        """Moves this thread into the network. Its new sockets, threads and processes stay there."""
+        with open("/proc/thread-self/ns/net") as own, open(f"/proc/{self.pid}/ns/net") as other:
+            assert ctypes.CDLL(None).setns(other.fileno(), CLONE_NEWNET) == 0
+            try:
+                yield
+            finally:
+                assert ctypes.CDLL(None).setns(own.fileno(), CLONE_NEWNET) == 0
+
     def close(self) -> None:
         self.popen.communicate()
 
@@ -42,7 +53,9 @@ class Lan:
     def __init__(self, directory: Path, cleanup: contextlib.ExitStack) -> None:
         self.cleanup = cleanup
         self.hosts = directory / "hosts"
-        self.hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
+        hosts = {"localhost": "127.0.0.1", **ADDRESSES, VIRTUAL_NAME: VIRTUAL_IP}
+        self.hosts.write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
+        self.machines: dict[str, Namespaces] = {}
         self.switch = cleanup.enter_context(contextlib.closing(Namespaces()))
         self.switch.ip("link add lan type bridge mcast_snooping 0", f"address add {SWITCH}/24 dev lan", "link set lan up")
 
@@ -51,10 +64,14 @@ class Lan:
         flags = ["--map-user=1000", "--map-group=1000", "--keep-caps", "--uts", "--mount-proc"]
         setup = f"hostname {name}; mount --bind {self.hosts} /etc/hosts; mount -t tmpfs none /dev/shm"
         machine = self.cleanup.enter_context(contextlib.closing(Namespaces(*flags, setup=setup)))
+        self.machines[name] = machine
         self.switch.ip(f"link add to-{name} master lan up type veth peer name eth0 netns {machine.pid}")
         machine.ip("link set lo up", f"address add {ADDRESSES[name]}/24 dev eth0", "link set eth0 up")
         machine.ip(f"route add default via {SWITCH}")
         return ["nsenter", f"--target={machine.pid}", "--user", "--preserve-credentials", "--net", "--uts", "--pid", "--mount"]
+
+    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
+        return self.machines[name].network()
 
     def plug(self, name: str, is_plugged: bool) -> None:
         self.switch.ip(f"link set to-{name} {'up' if is_plugged else 'down'}")
@@ -62,14 +79,7 @@ class Lan:
     @contextlib.contextmanager
     def listen(self) -> Iterator[socket.socket]:
         """A socket of this process that the machines can reach."""
-
-        def create() -> socket.socket:
-            with open(f"/proc/{self.switch.pid}/ns/net") as namespace:
-                assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
-            return socket.create_server((SWITCH, 0))
-
-        # Only this thread changes its namespace, and it ends here.
-        with ThreadPoolExecutor(1) as thread:
-            listener = thread.submit(create).result()
+        with self.switch.network():
+            listener = socket.create_server((SWITCH, 0))
         with listener:
             yield listener
