@@ -65,7 +65,7 @@ type Members = BTreeMap<NodeId, Entry>;
 /// Returns the other members that the member with this state directory remembers.
 #[must_use]
 pub fn remembered_members(state_dir: &Path) -> Vec<NodeId> {
-    MemberFile::open(state_dir).written.into_keys().collect()
+    MemberFile::open(state_dir).addresses().map(|(node, _)| node).collect()
 }
 
 /// The current member list and its state on disk.
@@ -326,6 +326,7 @@ mod tests {
         let next = MemberFile::open(directory.path());
         assert_eq!(next.addresses_from(first).collect::<Vec<_>>(), [(node(2), second)]);
         assert_eq!(next.addresses_from(second).collect::<Vec<_>>(), [(node(2), first)]);
+        assert_eq!(remembered_members(directory.path()), [node(2)]);
     }
 
     #[test]
