@@ -165,7 +165,7 @@ pub fn diagnose(
     let rows = list.members.as_slice();
     let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row, list.answered_by)).collect();
     found.extend(trust::problems(rows, now));
-    found.extend(member_reports(rows, list.answered_by));
+    found.extend(member_reports(rows));
     found.extend(trust::clock_skew(rows, list.answered_by));
     found.extend(all_models.iter().filter_map(|model| models::unserved(model, intended)));
     found.extend(rows.iter().flat_map(|row| models::replicas(rows, row, all_models, intended)));
@@ -179,9 +179,12 @@ pub fn diagnose(
     // Every member reports the same version mismatch. Keep the most severe report for each model.
     let mut seen_models = BTreeSet::new();
     found.retain(|report| report.about != subject::VERSIONS || seen_models.insert(report.model.clone()));
-    // Likewise, every member that has a station's settings reports that the station is not running.
+    // Likewise, several members report the same station that is not running, and the same missing records.
     let mut seen_messages = BTreeSet::new();
-    found.retain(|report| report.about != subject::STATIONS || seen_messages.insert(report.message.clone()));
+    found.retain(|report| {
+        ![subject::STATIONS, subject::MISSING_RECORDS].contains(&report.about.as_str())
+            || seen_messages.insert(report.message.clone())
+    });
     found
 }
 
@@ -192,7 +195,7 @@ fn alive(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)>
 }
 
 /// Collects the diagnostics that members report themselves, including those with unknown subjects.
-fn member_reports(rows: &[MemberRow], answered_by: NodeId) -> Vec<ClusterDiagnostic> {
+fn member_reports(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
     let mut found = Vec::new();
     for (row, member) in alive(rows) {
         let named = |about: &str, message: &str| {
@@ -200,10 +203,6 @@ fn member_reports(rows: &[MemberRow], answered_by: NodeId) -> Vec<ClusterDiagnos
         };
         found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
         for report in member.diagnostics.iter().filter(|report| report.about != subject::CONNECTING) {
-            // Every member reports what its own searches lack.
-            if report.about == subject::MISSING_RECORDS && row.node != answered_by {
-                continue;
-            }
             let unnamed = [subject::VERSIONS, subject::STATIONS, subject::MISSING_RECORDS];
             let diagnostic = if unnamed.contains(&report.about.as_str()) {
                 // The message names the nodes, the station or the keeper, so the reporting member is irrelevant.

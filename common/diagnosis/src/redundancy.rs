@@ -30,7 +30,7 @@ pub struct Holdings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
-    /// The only replica of a model version, which is serving.
+    /// The only loaded replica of a model version, which is serving.
     Model,
     /// The only replica of a model version, which loads on demand or is cordoned.
     IdleModel,
@@ -105,22 +105,28 @@ fn staying(row: &MemberRow) -> Option<&MemberState> {
 }
 
 fn only_replica(model: &ModelInfo, member: &MemberState, others: &[&MemberState]) -> Option<Loss> {
-    let can_serve = |model: &ModelInfo| {
-        model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
-    };
-    let is_replica =
-        |other: &ModelInfo| other.name == model.name && other.version == model.version && can_serve(other);
+    let is_loaded = |model: &ModelInfo| model.state == ModelState::Ready;
+    let can_serve =
+        |model: &ModelInfo| is_loaded(model) || model.engine.as_ref().is_some_and(|engine| engine.on_demand);
     // A cordoned node takes no request over, but is as good as another cordoned one.
-    let mut candidates = others.iter().filter(|other| member.cordoned || !other.cordoned);
-    if !can_serve(model) || candidates.any(|other| other.models.iter().any(is_replica)) {
+    let nodes = others.iter().filter(|other| member.cordoned || !other.cordoned);
+    let replicas: Vec<&ModelInfo> = nodes
+        .flat_map(|other| &other.models)
+        .filter(|other| other.name == model.name && other.version == model.version && can_serve(other))
+        .collect();
+    let is_serving = is_loaded(model) && !member.cordoned;
+    // Requests would wait while a replica loads, so only a loaded one stands in for one that is serving.
+    if !can_serve(model) || replicas.iter().any(|other| !is_serving || is_loaded(other)) {
         return None;
     }
-    let is_serving = model.state == ModelState::Ready && !member.cordoned;
+    let (which, remedy) = if replicas.is_empty() {
+        ("only", "serve it on a second node: add or uncordon one, and check node.share and its placement")
+    } else {
+        ("only loaded", "another node would have to load it first: to avoid that, unset node.on_demand there")
+    };
     let kind = if is_serving { LossKind::Model } else { LossKind::IdleModel };
     let name = format!("{} version {}", model.name, model.version);
-    let remedy =
-        "serve it on a second node: add or uncordon one, and check node.share and the model's placement";
-    let loss = Loss::new(kind, &format!("the only replica of {name}"), remedy);
+    let loss = Loss::new(kind, &format!("the {which} replica of {name}"), remedy);
     Some(Loss { name, ..loss })
 }
 
@@ -210,7 +216,8 @@ mod tests {
         let on_demand = vec![ModelInfo { engine, ..model("add", ModelState::Unavailable) }];
         assert_eq!(kinds(&[row("press", on_demand.clone())]), [IdleModel]);
         assert_eq!(kinds(&[row_of(MemberState { cordoned: true, ..member("press", add()) })]), [IdleModel]);
-        assert!(kinds(&[row("press", add()), row("weld", on_demand)]).is_empty());
+        assert!(kinds(&[row("press", on_demand.clone()), row("weld", on_demand.clone())]).is_empty());
+        assert_eq!(kinds(&[row("press", add()), row("weld", on_demand)]), [Model]);
         assert!(kinds(&[row("press", vec![model("add", ModelState::Unavailable)])]).is_empty());
     }
 

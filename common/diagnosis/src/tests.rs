@@ -46,6 +46,15 @@ fn a_difference_that_all_members_report_is_listed_once_with_its_worst_severity()
 }
 
 #[test]
+fn missing_records_are_listed_once_even_by_a_member_that_does_not_report_them() {
+    let missing = |name: &str| reporting(name, Severity::Problem, subject::MISSING_RECORDS, "of paint");
+    let mut earlier_release = missing("hall");
+    earlier_release.member.as_mut().unwrap().diagnostics.clear();
+    let rows = vec![earlier_release, missing("press"), missing("weld")];
+    assert_eq!(diagnostics(rows), [(Severity::Problem, "of paint".to_owned())]);
+}
+
+#[test]
 fn the_last_report_of_a_member_that_left_is_dropped() {
     let mut gone = reporting("weld", Severity::Problem, subject::REQUESTS, "they are rejected");
     gone.state = "left".to_owned();

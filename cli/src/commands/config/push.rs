@@ -215,7 +215,7 @@ async fn warn_of_losses(
             .losses
             .into_iter()
             .partition(|loss| loss.kind == LossKind::Station && removed.contains(&loss.name.as_str()));
-        redundancy::warn_of_stop(&format!("unless the own file of {} has its table", machine.name), &gone);
+        redundancy::warn_of_stop(&format!("with its table removed from {}", machine.name), &gone);
         if !later.is_empty() {
             redundancy::warn_of_stop(&format!("while {} restarts", machine.name), &others);
         }
