@@ -113,8 +113,9 @@ impl Handover {
     }
 }
 
+/// Connecting sends nothing. Binding alone always succeeds with `net.ipv4.ip_nonlocal_bind`, which is common beside keepalived.
 fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
+    UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 fn try_hold(ip: IpAddr, listener: &TcpListener) -> Option<[Socket; 2]> {
