@@ -3,7 +3,6 @@
 import json
 
 from harness.lan import ADDRESSES, VIRTUAL_IP
-from harness.virtual_ip import NAMES
 from load import Load
 
 
@@ -34,8 +33,9 @@ def test_status_warns_without_keepalived_and_no_member_offers_the_address(site):
     site.keepaliveds["weld"].stop()
     # That takes longer than press needs to look at its addresses again.
     site.wait_until(lambda: warned() == ["weld"])
-    told = press.command("token", "create")["token"] + json.dumps(press.command("members"))
-    assert all(ADDRESSES[name] in told for name in NAMES) and VIRTUAL_IP not in told
+    [row] = [one for one in press.command("members")["members"] if one["name"] == "press"]
+    for offered in [press.command("token", "create")["token"], json.dumps(row)]:
+        assert ADDRESSES["press"] in offered and VIRTUAL_IP not in offered
 
 
 def diagnostics(member):

@@ -41,7 +41,7 @@ def test_any_machine_is_replaced_by_restore_and_up(site):
         replacement = site.add_member(name, [])
         token = [] if name in CA_HOSTS else ["--join", admin.command("token", "create")["token"]]
         replacement.command("restore", *backup, *token, timeout=3 * TIMEOUT_S)
-        replacement.key = lost.key
+        replacement.api_key = lost.api_key
         replacement.start()
         assert replacement.address["node"] != lost.address["node"]
         wait_for_state(site, admin, name, "alive")
@@ -49,6 +49,7 @@ def test_any_machine_is_replaced_by_restore_and_up(site):
 
         # The load went on during the backup, which is therefore somewhere between these two.
         restored = records(replacement)
+        assert get(replacement, "/v1/records").json()["unreachable"] == []
         assert before.keys() <= restored.keys() <= after.keys()
         assert [id for id, record in restored.items() if record != after[id]] == []
 
