@@ -215,11 +215,7 @@ impl Draft<'_> {
         }
         match self.registry.find(peer.node, &peer.serial) {
             // Another CA host issued it, and may be lost. A revocation of it would still be in the merged lists.
-            None if peer.role != lineside_wire::Role::Admin
-                && self.registry.may_be_newest(peer, self.now) =>
-            {
-                Ok(())
-            }
+            None if self.registry.may_be_newest(peer, self.now) => Ok(()),
             None => Err(RenewRefusal::Unknown),
             Some(row) if row.revoked.is_some() => Err(RenewRefusal::Revoked),
             Some(row) if self.registry.is_beyond_renewal(row, self.now) => {

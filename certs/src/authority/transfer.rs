@@ -125,6 +125,10 @@ impl Authority {
         let mut before = BTreeSet::new();
         let is_unpublished = match files.registry() {
             Ok(present) if present.cluster != registry.cluster => return Err(TransferError::OtherCluster),
+            // Its member has yet to learn of a rotation here, whose key the transfer would delete.
+            Ok(present) if registry.issuing().number < present.issuing().number => {
+                return Err(TransferError::NotSigned);
+            }
             Ok(present) => {
                 let is_plain = !document.keys.values().all(|key| is_sealed(key));
                 if is_plain && Self::is_locked(directory).unwrap_or(false) {

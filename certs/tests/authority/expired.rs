@@ -81,18 +81,39 @@ fn a_machine_that_was_revoked_is_shown_the_list_that_says_so_and_gets_nothing() 
 }
 
 #[test]
-fn a_second_holder_of_the_key_renews_what_the_first_issued_unless_it_knows_better() {
-    let ca = TestCa::new();
+fn a_second_holder_of_the_key_renews_only_the_successor_of_what_it_knows() {
+    let mut ca = TestCa::new();
+    let known = ["press", "weld", "paint"].map(|name| machine(&ca, Role::Node, name));
     let mut other = ca.copy();
-    let [press, weld, paint] = ["press", "weld", "paint"].map(|name| machine(&ca, Role::Node, name));
+    ca.pass(DAY);
+    let [press, weld, paint] = known.map(|machine| ask(&ca, &machine).unwrap());
+    let stranger = machine(&ca, Role::Node, "lathe");
     ca.authority.revoke(&Revoke::Serial(weld.holder().serial.clone()), ca.now).unwrap();
-    other.authority.merge(&ca.authority.trust().unwrap(), other.now).unwrap();
+    ca.authority.revoke(&Revoke::Node(paint.node()), ca.now).unwrap();
     other.pass(20 * DAY);
+    other.authority.merge(&ca.authority.trust().unwrap(), other.now).unwrap();
+
     ask(&other, &press).unwrap();
     assert!(matches!(ask(&other, &press), Err(RenewRefusal::Unknown)), "it has a newer one");
-    assert!(ask_by(&other, &weld, &CertificateRequest::new(), EXPORTER).unwrap().certificates.is_empty());
-    other.pass(360 * DAY);
-    assert!(matches!(ask(&other, &paint), Err(RenewRefusal::Unknown)), "a revocation would be forgotten");
+    assert!(matches!(ask(&other, &stranger), Err(RenewRefusal::Unknown)));
+    for revoked in [&weld, &paint] {
+        let answer = ask_by(&other, revoked, &CertificateRequest::new(), EXPORTER).unwrap();
+        assert!(answer.certificates.is_empty());
+    }
+}
+
+#[test]
+fn a_longer_limit_does_not_bring_back_a_certificate_whose_revocation_is_forgotten() {
+    let mut ca = TestCa::new();
+    let lifetimes = Lifetimes { renew_expired_within: Duration::ZERO, ..Lifetimes::default() };
+    ca.authority = ca.reopened().with_lifetimes(lifetimes);
+    let press = machine(&ca, Role::Node, "press");
+    ca.authority.revoke(&Revoke::Serial(press.holder().serial.clone()), ca.now).unwrap();
+    ca.pass(20 * DAY);
+    // Any change forgets what is over.
+    machine(&ca, Role::Node, "weld");
+    ca.authority = ca.reopened().with_lifetimes(Lifetimes::default());
+    assert!(matches!(ask(&ca, &press), Err(RenewRefusal::Unknown)));
 }
 
 #[test]

@@ -81,6 +81,15 @@ fn the_new_key_reaches_a_host_without_undoing_its_own_changes() {
 }
 
 #[test]
+fn an_old_key_does_not_replace_that_of_a_rotation() {
+    let first = TestCa::new();
+    let second = first.copy();
+    second.authority.rotation_start(second.now).unwrap();
+    assert!(matches!(send(&first, STRANGER, &second.directory()), Err(TransferError::NotSigned)));
+    assert_eq!(second.reopened().generation(), 2);
+}
+
+#[test]
 fn an_offered_list_adds_its_revocations_once() {
     let first = TestCa::new();
     let press = machine(&first, "press");

@@ -71,11 +71,15 @@ impl Registry {
         self.issued.iter().rev().find(|row| row.node == node && row.serial == serial)
     }
 
-    /// Whether a certificate that is not known here can be its node's newest, and is within the time for renewal.
+    /// Whether a certificate that is not known here follows those that are, and is within the time for renewal.
+    ///
+    /// While an older one is remembered, so is a revocation of this one. Without any, both may have been forgotten under a
+    /// shorter time for renewal.
     pub(in crate::authority) fn may_be_newest(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let ends = seconds(peer.not_after);
-        let mut known = self.issued.iter().filter(|row| row.node == peer.node);
+        let mut known = self.issued.iter().filter(|row| row.node == peer.node).peekable();
         seconds(now) < ends.saturating_add(self.renewable_for)
+            && known.peek().is_some()
             && known.all(|row| row.not_after < ends && row.revoked.is_none())
     }
 

@@ -88,11 +88,15 @@ pub(super) fn resume(args: AuthorityArgs, format: Format) -> Outcome {
     Ok(ca.confirm("no member learns of it"))
 }
 
-/// Stand-ins for the certificates of members that only another CA host has issued for, so that they can be named.
-pub(super) fn admitted_elsewhere(config: &Config, issued: &[IssuedRow]) -> Vec<IssuedRow> {
+/// Stand-ins for the certificates that members have from another CA host, so that they can be named.
+pub(super) fn admitted_elsewhere(config: &Config, issued: &[IssuedRow], now: u64) -> Vec<IssuedRow> {
     // Without a member list, a full id still works.
     let members = running_here(config).ok().and_then(|_| members_from_here(config).ok()).unwrap_or_default();
-    let unknown = members.into_iter().filter(|member| issued.iter().all(|row| row.node != member.node));
+    let unknown = members.into_iter().filter(|member| {
+        // With only expired certificates here, a running member would lose its name to a namesake.
+        let is_present = member.state.parse().is_ok_and(Standing::is_present);
+        !issued.iter().any(|row| row.node == member.node && (!is_present || now < row.not_after))
+    });
     let rows = unknown.map(|member| IssuedRow {
         serial: String::new(),
         node: member.node,

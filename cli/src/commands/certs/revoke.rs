@@ -69,7 +69,7 @@ impl RevokeArgs {
         let ca = self.ca.open(&what)?;
         let fail = |error| unusable_authority(&what, &error);
         let mut rows = ca.authority.issued().map_err(fail)?;
-        rows.extend(super::hosts::admitted_elsewhere(&ca.config, &rows));
+        rows.extend(super::hosts::admitted_elsewhere(&ca.config, &rows, seconds(ca.now)));
         let meant = meant(&rows, &self.what, seconds(ca.now));
         if !self.force {
             check_own(ca.own().as_ref(), &meant, &what)?;
