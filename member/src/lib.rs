@@ -59,7 +59,7 @@ pub use lineside_member_config as config;
 pub use lineside_member_control::{
     authority::{
         hosts::HostAdded,
-        restore::{OldIdentity, ReplaceOptions, Replaced, replace_identity},
+        restore::{OldIdentity, ReplaceOptions, Replaced},
     },
     cluster::{
         address::{AddressFile, cards_for, reachable},

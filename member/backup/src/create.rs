@@ -85,6 +85,10 @@ pub fn create(order: &Order, passphrase: &str, progress: Progress) -> Result<Sum
 pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Summary> {
     let _lock = destination.lock()?;
     let manifests = destination.manifests()?;
+    // The manifests may be elsewhere, and all packs would be deleted as unused.
+    if manifests.is_empty() && order.expects_backups {
+        return Err(BackupError::Unmounted(order.directory.clone()));
+    }
     let number = manifests.keys().next_back().map_or(1, |last| last.saturating_add(1));
     let previous = manifests.into_values().flatten().next_back();
     // The backups of a fresh machine with a lost one's settings would rotate out all that is left of it.
@@ -94,10 +98,10 @@ pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Summary> {
         return Err(BackupError::Foreign(name.clone()));
     }
     // What a killed or failed backup has left may be just what fills the destination.
-    destination.prune(usize::MAX)?;
+    destination.prune(NonZeroU32::MAX)?;
     let written = write(destination, order, number, previous.as_ref().filter(|_| !order.is_full));
-    let mut summary = written.inspect_err(|_| drop(destination.prune(usize::MAX)))?;
-    if let Err(error) = destination.prune(order.keep.get() as usize) {
+    let mut summary = written.inspect_err(|_| drop(destination.prune(NonZeroU32::MAX)))?;
+    if let Err(error) = destination.prune(order.keep) {
         summary.notes.push(format!("old backups were not deleted: {error}"));
     }
     Ok(summary)

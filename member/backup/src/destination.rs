@@ -11,6 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions, TryLockError},
     io::Read as _,
+    num::NonZeroU32,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -163,7 +164,7 @@ impl Destination {
     /// # Errors
     /// There is none, or the directory cannot be read.
     pub fn numbers(&self) -> Result<Vec<u64>> {
-        let numbers = self.list(MANIFESTS, 10)?;
+        let numbers = self.list(MANIFESTS, 10, Self::manifest_path)?;
         if numbers.is_empty() { Err(BackupError::Missing(self.directory.clone())) } else { Ok(numbers) }
     }
 
@@ -191,7 +192,7 @@ impl Destination {
             Err(BackupError::Damaged(_)) => Ok((number, None)),
             manifest => manifest.map(|manifest| (number, Some(manifest))),
         };
-        self.list(MANIFESTS, 10)?.into_iter().map(read).collect()
+        self.list(MANIFESTS, 10, Self::manifest_path)?.into_iter().map(read).collect()
     }
 
     /// Makes a backup exist, whose packs are written and synced.
@@ -204,9 +205,13 @@ impl Destination {
         disk::write_new(&path, &bytes, SECRET_MODE).at(&path)
     }
 
-    /// Deletes all but the newest `keep` backups, and then the packs that no backup uses.
-    pub(crate) fn prune(&self, keep: usize) -> Result<()> {
-        for number in self.list(MANIFESTS, 10)?.into_iter().rev().skip(keep) {
+    /// Deletes what is older than the newest `keep` readable backups, and then the packs that no backup uses.
+    pub(crate) fn prune(&self, keep: NonZeroU32) -> Result<()> {
+        let mut old = self.manifests()?;
+        let mut readable = old.iter().rev().filter(|(_, manifest)| manifest.is_some());
+        let oldest = readable.nth(keep.get() as usize - 1).map_or(0, |(number, _)| *number);
+        let kept = old.split_off(&oldest);
+        for number in old.into_keys() {
             let path = self.manifest_path(number);
             fs::remove_file(&path).at(&path)?;
             self.progress.advance(0);
@@ -215,12 +220,12 @@ impl Destination {
         let manifests = self.directory.join(MANIFESTS);
         disk::sync_directory(&manifests).at(&manifests)?;
         // Nobody knows the packs of a damaged manifest, of which there may be a good copy. They stay as long as it does.
-        let Some(manifests) = self.manifests()?.into_values().collect::<Option<Vec<_>>>() else {
+        let Some(manifests) = kept.into_values().collect::<Option<Vec<_>>>() else {
             return Ok(());
         };
         let used: BTreeSet<_> =
             manifests.into_iter().flat_map(|manifest| manifest.packs.into_keys()).collect();
-        for pack in self.list(PACKS, 16)?.into_iter().filter(|pack| !used.contains(pack)) {
+        for pack in self.list(PACKS, 16, Self::pack_path)?.into_iter().filter(|pack| !used.contains(pack)) {
             let path = self.pack_path(pack);
             if_found(fs::remove_file(&path)).at(&path)?;
             self.progress.advance(0);
@@ -236,12 +241,13 @@ impl Destination {
         self.directory.join(MANIFESTS).join(format!("{number:06}"))
     }
 
-    /// The names in a subdirectory that are numbers, sorted.
-    fn list(&self, name: &str, radix: u32) -> Result<Vec<u64>> {
+    /// The numbers of the files in a subdirectory, sorted. A name that `path_of` does not give is somebody else's.
+    fn list(&self, name: &str, radix: u32, path_of: fn(&Self, u64) -> PathBuf) -> Result<Vec<u64>> {
         let (path, mut numbers) = (self.directory.join(name), Vec::new());
         for entry in if_found(fs::read_dir(&path)).at(&path)?.into_iter().flatten() {
             let name = entry.at(&path)?.file_name();
-            numbers.extend(name.to_str().and_then(|name| u64::from_str_radix(name, radix).ok()));
+            let number = name.to_str().and_then(|name| u64::from_str_radix(name, radix).ok());
+            numbers.extend(number.filter(|number| path_of(self, *number) == path.join(&name)));
         }
         numbers.sort_unstable();
         Ok(numbers)

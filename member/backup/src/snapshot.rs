@@ -1,4 +1,4 @@
-//! SQLite's snapshots of the records and the jobs. They take no lock that a writer waits for.
+//! SQLite's snapshots of the records and the jobs. They hold up no write, only the truncation of its log.
 //!
 //! A snapshot goes to the member's own disk first. At the destination it would not be encrypted, and a hung mount would
 //! keep the write-ahead log growing.

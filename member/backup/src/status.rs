@@ -49,6 +49,8 @@ pub struct Attempts {
     pub succeeded: Option<u64>,
     /// When and why a later one failed.
     pub failed: Option<(u64, String)>,
+    /// The first note of the last attempt, if that succeeded.
+    pub note: Option<String>,
 }
 
 impl Status {

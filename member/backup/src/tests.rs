@@ -215,8 +215,27 @@ fn retention_frees_what_only_old_backups_had() {
 }
 
 #[test]
+fn retention_counts_only_readable_backups_and_spares_the_packs_of_missing_ones() {
+    let mut machine = Machine::new();
+    machine.order.keep = NonZeroU32::new(2).unwrap();
+    machine.back_up();
+    machine.write("nas/backups/000002", b"damaged");
+    machine.write("nas/backups/7", b"no manifest");
+    machine.back_up();
+    assert_eq!(machine.whole_backups(), [1, 3]);
+
+    machine.order.expects_backups = true;
+    fs::rename(machine.path("nas/backups"), machine.path("away")).unwrap();
+    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Unmounted(_))));
+    fs::rename(machine.path("away"), machine.path("nas/backups")).unwrap();
+    assert_eq!(machine.whole_backups(), [1, 3]);
+}
+
+#[test]
 fn damage_is_found_and_the_next_backup_is_whole() {
     let machine = Machine::new();
+    // It comes first in the pack, and has only its tag.
+    machine.write("data/records/images/0/1.png", b"an image");
     machine.back_up();
     let mut stored = files(&machine.order.directory);
     stored.retain(|path, _| path.starts_with("packs") || path.starts_with("backups"));

@@ -73,7 +73,8 @@ impl Restore {
         let numbers = destination.numbers().map_err(unreadable)?;
         let number = number.or(numbers.last().copied()).unwrap_or_default();
         if !destination.summary(number).map_err(unreadable)?.has_ca && !has_token {
-            let remedy = "on a CA host, run `lineside token create`, and add --join TOKEN here";
+            let remedy = "on a CA host, run `lineside token create` (with --role gateway for a `lineside gateway`), \
+                          and add --join TOKEN here";
             return Err(MemberError::new(
                 FailureKind::Config,
                 NOTHING_RESTORED,
@@ -99,7 +100,7 @@ impl Restore {
         // After the restore of an older backup, the newest may be of yet another machine.
         let newest = numbers.iter().rev().find_map(|number| destination.summary(*number).ok());
         let mut status = Status { replaces: newest.map(|newest| newest.node), ..Status::default() };
-        status.set(directory, Attempts { succeeded: Some(summary.time), failed: None });
+        status.set(directory, Attempts { succeeded: Some(summary.time), ..Attempts::default() });
         Ok(Self { config, summary, status, staged, _lock: lock, created })
     }
 
@@ -139,8 +140,7 @@ impl Restore {
             let why = "the data directory has got an identity meanwhile";
             return Err(MemberError::new(FailureKind::Failed, NOTHING_RESTORED, why, "try again"));
         }
-        let options = ReplaceOptions { name: Some(&self.summary.name), ..*options };
-        let identity = replace_identity(&self.config, self.staged.path(), &options)?;
+        let identity = replace_identity(&self.config, self.staged.path(), &self.summary.name, options)?;
         let installed = self.install();
         self.created.keep();
         let remedy = "check the disk, empty the data directory, and restore again";
@@ -190,6 +190,16 @@ impl Restore {
                 old.name
             ));
         }
+        if let Some(later) = self.status.replaces.filter(|node| *node != old.node) {
+            notes.push(format!(
+                "{later} has replaced that machine before: on a CA host, run `lineside certs revoke {later} --force`"
+            ));
+        }
+        if self.is_ca_locked() && self.config.certs.passphrase_file.0.is_none() {
+            let note = "the CA key is encrypted: without certs.passphrase_file, this member admits, renews and \
+                        revokes nobody";
+            notes.push(note.to_owned());
+        }
         Ok(notes)
     }
 
@@ -206,7 +216,16 @@ impl Restore {
             let fits = match key {
                 "member.data_dir" | "node.models" => return None,
                 "member.advertise" => false,
-                "member.listen" => is_own_address(text),
+                "member.listen" => !is_foreign_address(text),
+                // They stay, because the default may open the gateway to another network.
+                "gateway.http" | "gateway.grpc" if is_foreign_address(text) => {
+                    let file = data_dir.join(RESTORED_FILE);
+                    notes.push(format!(
+                        "{key} = {text:?} is no address of this machine: change it in {} before the start",
+                        file.display()
+                    ));
+                    true
+                }
                 "node.onnxruntime" | "certs.passphrase_file" => Path::new(text).exists(),
                 _ => true,
             };
@@ -266,10 +285,10 @@ impl Drop for Created {
     }
 }
 
-/// Whether this machine has the IP address of a setting, whose port is optional.
-fn is_own_address(text: &str) -> bool {
+/// Whether a setting is an IP address, with or without a port, that this machine does not have.
+fn is_foreign_address(text: &str) -> bool {
     let ip = text.parse::<SocketAddr>().map(|address| address.ip()).or_else(|_| text.parse::<IpAddr>());
-    ip.is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok())
+    ip.is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_err())
 }
 
 /// Whether a rename can put something there: it is missing, or an empty directory that is no link and no mount.

@@ -80,7 +80,7 @@ impl BackupSchedule {
             }
             self.local.set_backup_time(status.newest());
             if let Some(state) =
-                self.local.set_diagnostics(subject::BACKUP, problems(&status, scheduled, now))
+                self.local.set_diagnostics(subject::BACKUP, diagnostics(&status, scheduled, now))
             {
                 self.discovery.own(state);
             }
@@ -109,27 +109,33 @@ fn is_due(attempts: &Attempts, interval: Duration, now: u64) -> bool {
     attempts.failed.is_some() || attempts.succeeded.is_none_or(|at| now.abs_diff(at) >= interval.as_secs())
 }
 
-fn problems(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagnostic> {
-    let problem = |(directory, attempts): (&String, &Attempts)| {
-        let (at, why) = attempts.failed.as_ref()?;
-        let is_current = scheduled == Some(Path::new(directory)) || now.abs_diff(*at) < FAILURE_SHOWN_S;
-        let message = format!("its backup to {directory} fails: {why}");
-        is_current.then(|| Diagnostic {
-            severity: Severity::Problem,
-            about: subject::BACKUP.to_owned(),
-            model: None,
-            message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
-        })
+fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagnostic> {
+    let diagnostic = |(directory, attempts): (&String, &Attempts)| {
+        let is_scheduled = scheduled == Some(Path::new(directory));
+        let (severity, message) = match (&attempts.failed, &attempts.note) {
+            (Some((at, why)), _) if is_scheduled || now.abs_diff(*at) < FAILURE_SHOWN_S => {
+                (Severity::Problem, format!("its backup to {directory} fails: {why}"))
+            }
+            // Nobody sees what a scheduled backup prints.
+            (None, Some(note)) if is_scheduled => (Severity::Warning, format!("its last backup: {note}")),
+            _ => return None,
+        };
+        let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+        Some(Diagnostic { severity, about: subject::BACKUP.to_owned(), model: None, message })
     };
-    status.destinations.iter().filter_map(problem).collect()
+    status.destinations.iter().filter_map(diagnostic).collect()
 }
 
 /// Makes one backup, or says why not. Dropping the future kills the child.
 async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String> {
     let cannot_run = |error: std::io::Error| format!("cannot run `lineside backup`: {error}");
     let mut command = Command::new(lineside_disk::own_program().map_err(cannot_run)?);
-    // It reads the settings as the member does, from the same files and environment.
     command.args(["backup", "--for-member", "--data-dir"]).arg(config.data_dir());
+    // The file may have changed without a reload. After a backup to another directory, this one would be due again.
+    command.args(&config.backup.directory.0).arg(format!("--keep={}", config.backup.keep));
+    if let Some(file) = &config.backup.passphrase_file.0 {
+        command.arg("--passphrase-file").arg(file);
+    }
     if let Some(file) = &source.file {
         command.arg("--config").arg(file);
     }
@@ -160,7 +166,8 @@ mod tests {
     #[test]
     fn a_backup_is_due_after_its_interval_a_failure_or_a_wrong_clock() {
         let due = |succeeded, failed: bool| {
-            let attempts = Attempts { succeeded, failed: failed.then(|| (99 * HOUR, "full".to_owned())) };
+            let failed = failed.then(|| (99 * HOUR, "full".to_owned()));
+            let attempts = Attempts { succeeded, failed, note: None };
             is_due(&attempts, Duration::from_secs(12 * HOUR), 100 * HOUR)
         };
         assert!(!due(Some(89 * HOUR), false));
@@ -169,14 +176,20 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_a_problem_for_a_day_and_on_a_schedule_for_good() {
+    fn a_failure_shows_for_a_day_and_on_a_schedule_for_good_as_does_a_note() {
         let (mut status, nas) = (Status::default(), Path::new("/mnt/nas/press/"));
-        status.set(nas, Attempts { succeeded: Some(1), failed: Some((HOUR, "it is full".to_owned())) });
-        status.set(Path::new("/media/stick"), Attempts { succeeded: Some(2), failed: None });
-        let found = problems(&status, None, 2 * HOUR);
+        let (failed, stick) = (Some((HOUR, "it is full".to_owned())), Path::new("/media/stick"));
+        status.set(nas, Attempts { succeeded: Some(1), failed, note: None });
+        status.set(stick, Attempts { succeeded: Some(2), failed: None, note: Some("it lacks x".to_owned()) });
+        let found = diagnostics(&status, None, 2 * HOUR);
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].message, "its backup to /mnt/nas/press fails: it is full");
-        assert_eq!(problems(&status, None, 30 * HOUR), []);
-        assert_eq!(problems(&status, Some(nas), 30 * HOUR), found);
+        assert_eq!(diagnostics(&status, None, 30 * HOUR), []);
+        assert_eq!(diagnostics(&status, Some(nas), 30 * HOUR), found);
+        let noted = diagnostics(&status, Some(stick), 30 * HOUR).remove(0);
+        assert_eq!(
+            (noted.severity, noted.message.as_str()),
+            (Severity::Warning, "its last backup: it lacks x")
+        );
     }
 }

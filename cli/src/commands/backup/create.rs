@@ -26,6 +26,9 @@ use crate::{
 
 const NO_BACKUP: &str = "no backup was made";
 
+const SAME_DISK: &str =
+    "it is on the same disk as the data directory, and would be lost with it: check the mount";
+
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
     /// How many backups stay; older ones are deleted [default: backup.keep]
@@ -79,12 +82,12 @@ impl CreateArgs {
             now: unix_time(),
         };
         // A typing mistake is no problem of the cluster.
-        let is_known = succeeded.is_some() || config.backup.directory.0.as_ref() == Some(&directory);
+        let is_known = succeeded.is_some() || self.for_member;
         let mut note_failure = |error: &BackupError| {
             if is_known && !matches!(error, BackupError::WrongPassphrase) {
                 let failed = Some((unix_time(), format!("{error}: {}", error.remedy())));
                 // The command fails with the first error, and the member hears of that.
-                drop(file.note(&directory, Attempts { succeeded, failed }));
+                drop(file.note(&directory, Attempts { succeeded, failed, note: None }));
             }
         };
         let work = move |progress| {
@@ -93,16 +96,14 @@ impl CreateArgs {
         };
         let made = watched(work, &mut note_failure).flatten().inspect_err(&mut note_failure);
         let (summary, shares_disk) = made.map_err(|error| failure(NO_BACKUP, &error))?;
-        let noted = file.note(&directory, Attempts { succeeded: Some(summary.time), failed: None });
+        let mut notes = Vec::from_iter(shares_disk.then_some(SAME_DISK));
+        notes.extend(summary.notes.iter().map(String::as_str));
+        let note = notes.first().map(ToString::to_string);
+        let noted = file.note(&directory, Attempts { succeeded: Some(summary.time), failed: None, note });
         noted.map_err(|error| failure("the backup was made, but its time cannot be noted", &error))?;
         args.format.output.write(describe(&summary, &directory), &summary)?;
-        for note in &summary.notes {
+        for note in notes {
             output::note(format_args!("note: {note}"));
-        }
-        if shares_disk {
-            output::note(
-                "note: the backup is on the same disk as the data directory, and would be lost with it",
-            );
         }
         Ok(Exit::Ok)
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use lineside_backup::Destination;
+use lineside_wire::Role;
 
 use super::access::{failure, passphrase, watched};
 use crate::{
@@ -70,7 +71,6 @@ impl RestoreArgs {
             failure.or_else_try("name the CA key's passphrase with --ca-passphrase-file.")
         })?;
         let restored = restore.finish(&ReplaceOptions {
-            name: None,
             token: token.as_ref(),
             ca_passphrase: ca_passphrase.as_ref().map(|passphrase| passphrase.as_str()),
             no_survivors: self.no_survivors,
@@ -92,7 +92,11 @@ impl RestoreArgs {
             output::note(format_args!("note: {note}"));
         }
         output::note(OLD_MACHINE);
-        output::note(format_args!("to start it: lineside up{}, or its service", config.data_dir_flag()));
+        let command = if identity.role == Role::Gateway { "gateway" } else { "up" };
+        output::note(format_args!(
+            "to start it: lineside {command}{}, or its service",
+            config.data_dir_flag()
+        ));
         Ok(if matches!(identity.revocation, OldIdentity::NotRevoked(_)) { Exit::Degraded } else { Exit::Ok })
     }
 }

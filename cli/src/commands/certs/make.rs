@@ -71,10 +71,9 @@ impl InitArgs {
         facts["authority"] = authority.to_string().into();
         format.write(text, &facts)?;
         output::note(format_args!(
-            "\nBack up {} in a safe place:\nanyone who has it can admit members, and without it no one can. \
-             `lineside certs passphrase` encrypts its key.\nStart this member: lineside up{flag}\nCreate a \
-             join command for each further machine: lineside token create{flag}",
-            data.join(AUTHORITY_DIRECTORY).display(),
+            "\nAnyone who has {authority} can admit members, and without it no one can. `lineside certs \
+             passphrase` encrypts its key.\nBack it up: lineside backup DIR{flag}\nStart this member: lineside \
+             up{flag}\nCreate a join command for each further machine: lineside token create{flag}",
         ));
         Ok(Exit::Ok)
     }

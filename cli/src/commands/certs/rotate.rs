@@ -87,10 +87,9 @@ fn start(args: AuthorityArgs, format: Format) -> Outcome {
     let (text, ca) = begin(args)?;
     format.write(text, &facts(&ca)?)?;
     output::note(format_args!(
-        "\nMembers renew automatically within minutes, or when they come back.\nBack up {} again: your \
-         backup lacks the new key.\nSend it to each other CA host: lineside certs add-host NAME{flag}\n\
+        "\nMembers renew automatically within minutes, or when they come back.\nYour backups lack the new \
+         key: lineside backup DIR{flag}\nSend it to each other CA host: lineside certs add-host NAME{flag}\n\
          Then: lineside certs rotate-ca status{flag}, and finish",
-        ca.directory().display(),
         flag = ca.config.data_dir_flag(),
     ));
     ca.warn_of_passphrase();

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_certs::{AUTHORITY_DIRECTORY, TOKEN_LIFETIME};
+use lineside_certs::TOKEN_LIFETIME;
 use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
 use lineside_node::{Node, RejectedEntry};
 use lineside_wire::{ModelInfo, ModelState, Role};
@@ -179,12 +179,8 @@ fn tail(origin: IdentityOrigin, has_authority: bool, has_line: bool, config: &Co
     let flag = config.data_dir_flag();
     let mut text = format!("  status    lineside status{flag}\n");
     if origin == IdentityOrigin::Created {
-        let authority = config.data_dir().join(AUTHORITY_DIRECTORY);
-        let _ = writeln!(
-            text,
-            "  back up   {}: the certificate authority (CA) of this new cluster",
-            authority.display()
-        );
+        let _ =
+            writeln!(text, "  back up   lineside backup DIR{flag} (this machine has the new cluster's CA)");
     }
     if has_line {
         let minutes = TOKEN_LIFETIME.as_secs() / 60;

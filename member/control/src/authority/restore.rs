@@ -9,7 +9,7 @@ use lineside_certs::{
 use lineside_client::{Client, EnrolFailure, Standing, enrol};
 use lineside_discovery::remembered_members;
 use lineside_member_config::Config;
-use lineside_wire::{Empty, NodeId};
+use lineside_wire::{Empty, NodeId, Role};
 use serde::Serialize;
 
 use crate::{
@@ -22,8 +22,6 @@ const NO_IDENTITY: &str = "cannot create a new identity";
 /// How [`replace_identity`] gets the new identity.
 #[derive(Default)]
 pub struct ReplaceOptions<'a> {
-    /// The member's name, if it is not the one in its old certificate.
-    pub name: Option<&'a str>,
     /// A token to join with. Without one, the restored CA issues the identity.
     pub token: Option<&'a Token>,
     /// The passphrase of the restored CA's key, if that is encrypted and there is no token.
@@ -36,6 +34,7 @@ pub struct ReplaceOptions<'a> {
 #[derive(Debug, Serialize)]
 pub struct Replaced {
     pub name: String,
+    pub role: Role,
     pub node: NodeId,
     pub old_node: NodeId,
     pub revocation: OldIdentity,
@@ -70,14 +69,15 @@ impl Replaced {
     }
 }
 
-/// Replaces the identity in the data directory `staged`, and holds the CA there, if any. `config` gives the lifetimes of
-/// certificates. Blocks, and must not be called inside a runtime.
+/// Replaces the identity in the data directory `staged` by one with this name, and holds the CA there, if any. `config`
+/// gives the lifetimes of certificates. Blocks, and must not be called inside a runtime.
 ///
 /// # Errors
 /// The identity or the CA cannot be used, or a token is needed or rejected. `staged` is then of no further use.
 pub fn replace_identity(
     config: &Config,
     staged: &Path,
+    name: &str,
     options: &ReplaceOptions<'_>,
 ) -> Result<Replaced, MemberError> {
     let (directory, ca) = (staged.join(IDENTITY_DIRECTORY), staged.join(AUTHORITY_DIRECTORY));
@@ -87,7 +87,6 @@ pub fn replace_identity(
         "the backup's identity cannot be used",
         "",
     )?;
-    let name = options.name.unwrap_or(old.name());
     let clock = Clock::kept_in(&state);
     clock.learn(old.not_before());
     let now = clock.now();
@@ -146,7 +145,13 @@ pub fn replace_identity(
         "cannot store the new identity",
         "free disk space, and restore again; a token has been used",
     )?;
-    Ok(Replaced { name: new.name().to_owned(), node: new.node(), old_node: old.node(), revocation })
+    Ok(Replaced {
+        name: new.name().to_owned(),
+        role: new.role(),
+        node: new.node(),
+        old_node: old.node(),
+        revocation,
+    })
 }
 
 async fn join(
@@ -209,7 +214,7 @@ fn store(directory: &Path, issued: &Issued, old: &Identity) -> anyhow::Result<Id
 #[cfg(test)]
 mod tests {
     use lineside_certs::Trust;
-    use lineside_wire::{Role, wall_clock};
+    use lineside_wire::wall_clock;
 
     use super::*;
 
@@ -232,7 +237,7 @@ mod tests {
         for (members, no_survivors, is_revoked) in [(0, false, true), (1, false, false), (1, true, true)] {
             let (data, old) = founder(members);
             let options = ReplaceOptions { no_survivors, ..ReplaceOptions::default() };
-            let replaced = replace_identity(&Config::default(), data.path(), &options).unwrap();
+            let replaced = replace_identity(&Config::default(), data.path(), "press", &options).unwrap();
             let new = Identity::load(&data.path().join(IDENTITY_DIRECTORY)).unwrap();
             assert_eq!((new.name(), new.cluster(), new.node()), ("press", old.cluster(), replaced.node));
             assert_ne!(new.node(), old.node());
@@ -248,8 +253,8 @@ mod tests {
     fn a_member_without_the_ca_is_told_to_bring_a_token() {
         let (data, _) = founder(0);
         fs::remove_dir_all(data.path().join(AUTHORITY_DIRECTORY)).unwrap();
-        let error =
-            replace_identity(&Config::default(), data.path(), &ReplaceOptions::default()).unwrap_err();
+        let error = replace_identity(&Config::default(), data.path(), "press", &ReplaceOptions::default())
+            .unwrap_err();
         assert!(error.to_string().contains("--join TOKEN"), "{error}");
     }
 }
