@@ -1,14 +1,18 @@
 """Backups of running members, and the machines that replace them."""
 
 import base64
+import filecmp
 import itertools
 import json
 import os
 import shutil
+import signal
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 from harness import BINARY, ROOT, Member, copy_models, free_port, request
@@ -49,6 +53,17 @@ def secret(path, text):
     path.touch(0o600)
     path.write_text(text + "\n")
     return path
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    """A file system of 8 MiB. It is mounted in the namespace of a process, and reached through that."""
+    (mount := tmp_path / "mount").mkdir()
+    script = 'mount -t tmpfs -o size=8m tmpfs "$0"; echo; exec cat'
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-ec", script, mount]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout and holder.stdout.readline()
+        yield Path(f"/proc/{holder.pid}/root{mount}")
 
 
 @pytest.fixture
@@ -177,6 +192,7 @@ def test_a_schedule_keeps_the_newest_and_reports_a_missing_mount(tmp_path, nas):
     with scheduled(tmp_path, nas) as press:
         press.wait_until(lambda: (nas[0] / "backups/000003").exists() and not (nas[0] / "backups/000001").exists())
         press.wait_until(lambda: b"\nlineside_backup_age_seconds " in request(press.http, "GET", "/metrics").body)
+        press.wait_until(lambda: "on the same disk" in press.run("status").stdout)
         away = nas[0].rename(tmp_path / "away")
         press.wait_until(lambda: "may not be mounted" in problem(press))
         shutil.rmtree(nas[0], ignore_errors=True)
@@ -194,6 +210,59 @@ def test_a_hung_destination_is_a_problem_and_holds_up_nothing(tmp_path, nas):
         press.wait_until(lambda: "has not responded" in problem(press), 120)
         assert press.fetch("/livez")
         assert press.stop() == 0
+
+
+def fill(member, mebibytes):
+    """Gives the member new contents to back up."""
+    file = secret(member.data_dir / "teaching/images", "")
+    file.write_bytes(os.urandom(mebibytes << 20))
+    return file
+
+
+@pytest.mark.full
+def test_a_full_destination_is_a_problem_and_keeps_its_backups(tmp_path, nas, small_disk):
+    nas[0] = small_disk / "press"
+    with Member(tmp_path) as press:
+        press.command("backup", *nas)
+        before, file = tree(nas[0]), fill(press, 16)
+        failed = press.run("backup", *nas, "--keep", "1")
+        assert failed.returncode == 1 and "free space there" in failed.stderr, failed
+        assert tree(nas[0]) == before
+        press.wait_until(lambda: "its backup to" in problem(press))
+        file.unlink()
+        assert press.command("backup", *nas)["number"] == 2
+        press.wait_until(lambda: "its backup to" not in press.run("status").stdout)
+
+
+@pytest.mark.full
+def test_a_killed_backup_leaves_the_earlier_ones_whole(tmp_path, nas):
+    def kill_after(press, directory, count):
+        """Kills a backup once it has so many new files in a directory of the destination."""
+        names = lambda: {name for name in os.listdir(nas[0] / directory) if not name.endswith(".tmp")}
+        before = names()
+        command = [BINARY, "backup", *nas, "--keep", "1", "--data-dir", press.data_dir]
+        with subprocess.Popen([str(word) for word in command], env=press.environment()) as backup:
+            while len(names() - before) < count and backup.poll() is None:
+                time.sleep(0.001)
+            backup.kill()
+        return backup.returncode
+
+    with Member(tmp_path) as press:
+        whole = lambda: [row["number"] for row in press.command("backup", "verify", *nas)]
+        press.command("backup", *nas)
+        # Eight packs.
+        file = fill(press, 128)
+        for packs in [1, 3]:
+            assert kill_after(press, "packs", packs) == -signal.SIGKILL
+            assert whole() == [1]
+        # During the retention, or just after it.
+        kill_after(press, "backups", 1)
+        assert whole() in ([1, 2], [2])
+        press.command("backup", *nas, "--keep", "1")
+        assert sum(pack.stat().st_size for pack in (nas[0] / "packs").iterdir()) < 140 << 20
+    new = spare(tmp_path)
+    new.command("restore", *nas)
+    assert filecmp.cmp(new.data_dir / "teaching/images", file, shallow=False)
 
 
 @pytest.mark.full
@@ -226,7 +295,7 @@ def test_a_member_without_the_ca_is_replaced_with_a_token(tmp_path, nas):
             weld.wait_for_models(["add"])
             job = weld.post("/v2/models/add/generate", {"a": [1], "b": [2]}, {"Prefer": "respond-async"}).json()["id"]
             weld.command("backup", *nas)
-            destroy(weld)
+        # It only seems lost, and comes back below.
         new = spare(tmp_path)
         assert "--join TOKEN" in new.run("restore", *nas).stderr and not new.data_dir.exists()
         identity = new.command("restore", *nas, "--join", press.command("token", "create")["token"])["identity"]
@@ -234,6 +303,13 @@ def test_a_member_without_the_ca_is_replaced_with_a_token(tmp_path, nas):
         new.arguments += ["--seed", press.address["members"]]
         with new:
             press.wait_until(lambda: request(press.http, "GET", f"/v1/predictions/{job}").json().get("status") == "succeeded")
+            rows = lambda: [row for row in press.rpc("cluster.members").get("members", []) if row["name"] == "weld"]
+            alive = lambda: [row["node"] for row in rows() if row["state"] == "alive"]
+            press.wait_until(lambda: alive() == [identity["node"]])
+            weld.arguments += ["--seed", press.address["members"]]
+            with weld:
+                weld.wait_until(lambda: b"revoked" in weld.post("/v2/models/add/generate", {"a": [1], "b": [2]}).body)
+                assert alive() == [identity["node"]]
 
 
 @pytest.mark.full
@@ -258,3 +334,4 @@ def test_a_restored_ca_host_learns_later_revocations_from_a_survivor(tmp_path, n
         with weld:
             new.wait_until(lambda: new.run("keys", "create", "--name", "late").returncode == 0)
             new.wait_until(lambda: all(knows(member, "anna") and not knows(member, "bert") for member in [new, weld]))
+            assert "replaced from its backup" in new.run("certs", "audit").stdout
