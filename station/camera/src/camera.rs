@@ -28,7 +28,33 @@ impl Camera {
     /// Starts draining the camera on a thread of its own. Failures show in [`Self::health`].
     #[must_use]
     pub fn start(station: &str, config: CameraConfig) -> Self {
-        let shared = Arc::new(Shared::new(station, &config));
+        Self::spawn(Shared::new(station, &config, false), config)
+    }
+
+    /// The same for either member of a station with a standby, from a `config` without a
+    /// [problem](CameraConfig::standby_problem). It is inactive until [`Self::set_active`].
+    ///
+    /// Its health then tells whether it could deliver, and shows a lost cable within about a second.
+    #[must_use]
+    pub fn start_paired(station: &str, config: CameraConfig) -> Self {
+        Self::spawn(Shared::new(station, &config, true), config)
+    }
+
+    /// Tells a [paired](Self::start_paired) camera whether this member inspects. It returns at once.
+    ///
+    /// An inactive member releases a GigE camera. One that waits for the other member to do so stays healthy.
+    pub fn set_active(&self, is_active: bool) {
+        self.shared.set_active(is_active);
+    }
+
+    /// Whether it is active, and a part would get its image now. A GigE camera is healthy before that.
+    #[must_use]
+    pub fn is_delivering(&self) -> bool {
+        self.shared.is_delivering()
+    }
+
+    fn spawn(shared: Shared, config: CameraConfig) -> Self {
+        let shared = Arc::new(shared);
         let (stop, stopped) = oneshot::channel();
         let for_thread = Arc::clone(&shared);
         let thread = thread::Builder::new()
@@ -92,7 +118,7 @@ impl Camera {
     /// Returns its state now.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.shared.feed().health()
+        self.shared.health()
     }
 }
 

@@ -106,6 +106,29 @@ impl CameraConfig {
         self.source().err()
     }
 
+    /// Returns why a station with this camera cannot have a standby, and the remedy.
+    ///
+    /// A `genicam://` URL does not tell that it names a USB camera. That shows in the camera's health.
+    #[must_use]
+    pub fn standby_problem(&self) -> Option<(String, &'static str)> {
+        let (why, remedy) = match self.source().ok()? {
+            Source::Device(_) => (
+                "a video device, such as a USB camera, is connected to only one machine",
+                "use a network or GigE Vision camera, or remove standby",
+            ),
+            Source::Command(..) => (
+                "a camera_command cannot be checked without taking the camera from the active member",
+                "set camera to the camera's URL, or remove standby",
+            ),
+            _ if self.mode == CameraMode::Trigger => (
+                "where the camera is the trigger, nothing counts the parts that pass during a takeover",
+                "let the PLC trigger the station, without a trigger wire, or remove standby",
+            ),
+            Source::Web(_) | Source::Rtsp(_) | Source::Genicam(_) => return None,
+        };
+        Some((format!("standby is set, but {why}"), remedy))
+    }
+
     /// Names the camera without any secret.
     #[must_use]
     pub fn description(&self) -> String {
@@ -269,6 +292,23 @@ mod tests {
             (CameraConfig::default(), "no camera"),
         ] {
             assert!(config.problem().unwrap().0.contains(word), "{word}");
+        }
+    }
+
+    #[test]
+    fn camera_that_cannot_fail_over_has_no_standby() {
+        let wired = |mode| CameraConfig { trigger: Some("Line1".into()), mode, ..camera("genicam://7") };
+        for config in
+            [camera("http://cam"), camera("rtsp://cam"), camera("genicam://7"), wired(CameraMode::PerPart)]
+        {
+            assert_eq!((config.problem(), config.standby_problem()), (None, None));
+        }
+        for (config, word) in [
+            (camera("/dev/video0"), "USB"),
+            (CameraConfig { command: vec!["grab".into()], ..CameraConfig::default() }, "camera_command"),
+            (wired(CameraMode::Trigger), "is the trigger"),
+        ] {
+            assert!(config.standby_problem().unwrap().0.contains(word), "{word}");
         }
     }
 

@@ -49,6 +49,11 @@ pub(crate) async fn stream(
         }
         let Ok(chunk) = timeout_at(deadline, chunks.next()).await else { return Err(silence) };
         for frame in split(&mut splitter, &chunk?)? {
+            shared.update(|feed| {
+                let now = Instant::now().into_std();
+                feed.watchdog.record_image(now);
+                feed.watchdog.expect_image(now);
+            });
             let Ok(info) = timeout_at(deadline, chunks.next_info()).await else { return Err(silence) };
             let is_current = pace.as_mut().is_none_or(|pace| pace.is_current(frame.arrived));
             match info?.map_or(Ok(frame.arrived), |info| video.judge(info, frame.arrived)) {

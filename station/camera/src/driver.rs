@@ -21,6 +21,8 @@ use crate::{
     retry::Backoff,
     rtsp,
     shared_feed::Shared,
+    takeover,
+    watchdog::Watchdog,
     web,
 };
 
@@ -44,22 +46,38 @@ pub(crate) fn run(config: &CameraConfig, shared: &Shared, stopped: oneshot::Rece
 }
 
 async fn supervise(config: &CameraConfig, shared: &Shared) {
+    if let (true, Ok(Source::Genicam(id))) = (shared.is_paired, config.source()) {
+        return Box::pin(takeover::run(&genicam::settings(id, config), config.timeout, shared)).await;
+    }
     let mut backoff = Backoff::default();
     loop {
-        let (frames, written) = (shared.feed().health().frames, password_written(config));
+        let (before, written, begun) = (shared.health(), password_written(config), Instant::now());
         let Err(error) = read(config, shared).await;
-        if shared.feed().health().frames > frames {
+        let after = shared.health();
+        if after.frames > before.frames {
             backoff.succeed();
         }
         let is_rejected = matches!(error, CameraError::LoginRejected(_));
         shared.fail(error);
+        shared.feed().watchdog = Watchdog::default();
         if is_rejected {
             let retry = Instant::now() + backoff.after_rejected_login();
             while Instant::now() < retry && password_written(config) == written {
                 sleep(PASSWORD_POLL).await;
             }
-        } else {
+        } else if shared.is_active() {
             sleep(backoff.after_failure()).await;
+        } else {
+            let had_images = (after.frames, after.dropped) != (before.frames, before.dropped);
+            let wait = if had_images {
+                backoff.after_standby_stream(begun.elapsed())
+            } else {
+                backoff.after_failure()
+            };
+            tokio::select! {
+                () = sleep(wait) => {}
+                () = shared.until_active(true) => {}
+            }
         }
         shared.feed().restarts += 1;
     }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    net::Ipv4Addr,
     time::{Duration, Instant},
 };
 
@@ -10,6 +11,7 @@ use tokio::sync::oneshot;
 use crate::{
     error::CameraError,
     frame::{Frame, PartImage},
+    watchdog::Watchdog,
 };
 
 /// How long an image repeats before the camera is frozen. A snapshot may repeat until the sensor's next exposure.
@@ -48,6 +50,13 @@ pub(crate) struct Feed {
     /// The width and the height of its images, if the camera announces them.
     pub(crate) size: Option<[u32; 2]>,
     error: Option<CameraError>,
+    /// Whether a GigE camera that this member does not control yet could deliver. It is then healthy despite `error`.
+    is_available: bool,
+    /// Where a standby has found its GigE camera.
+    pub(crate) address: Option<Ipv4Addr>,
+    /// Set whenever it delivers.
+    pub(crate) has_delivered: bool,
+    pub(crate) watchdog: Watchdog,
     frames: u64,
     dropped: u64,
     pub(crate) restarts: u64,
@@ -70,6 +79,10 @@ impl Feed {
             unusable: None,
             size: None,
             error,
+            is_available: false,
+            address: None,
+            has_delivered: false,
+            watchdog: Watchdog::default(),
             frames: 0,
             dropped: 0,
             restarts: 0,
@@ -173,7 +186,13 @@ impl Feed {
 
     /// Takes a camera for healthy that need not send an image.
     pub(crate) fn recover(&mut self) {
-        self.error = None;
+        (self.error, self.is_available, self.has_delivered) = (None, false, true);
+    }
+
+    /// Takes a camera for healthy that gives this member no image until its activation.
+    pub(crate) fn stand_by(&mut self) {
+        self.fail(CameraError::Starting);
+        self.is_available = true;
     }
 
     fn accept(&mut self, taken_after: Option<Instant>, frame: Frame) -> bool {
@@ -188,7 +207,8 @@ impl Feed {
         for (_, sender) in self.requests.extract_if(.., |(after, _)| taken_after >= Some(*after)) {
             drop(sender.send(Ok(frame.clone())));
         }
-        (self.last, self.taken_after, self.error) = (Some(frame), taken_after, None);
+        (self.last, self.taken_after) = (Some(frame), taken_after);
+        self.recover();
         self.frames += 1;
         true
     }
@@ -198,12 +218,12 @@ impl Feed {
         for (_, sender) in self.requests.drain(..) {
             drop(sender.send(Err(error.clone())));
         }
-        self.error = Some(error);
+        (self.error, self.is_available) = (Some(error), false);
     }
 
     /// The last usable image, with its number.
     pub(crate) fn latest(&self) -> Option<(u64, Frame)> {
-        Some((self.frames, self.last.clone()?))
+        Some((self.frames, self.last.clone().filter(|_| !self.is_available)?))
     }
 
     pub(crate) fn error(&self) -> Option<&CameraError> {
@@ -213,7 +233,7 @@ impl Feed {
     pub(crate) fn health(&self) -> Health {
         let last_frame = self.last.as_ref().map(|frame| frame.arrived);
         let Self { frames, dropped, restarts, .. } = *self;
-        let error = self.error.as_ref().or(self.unusable.as_ref()).cloned();
+        let error = self.error.as_ref().filter(|_| !self.is_available).or(self.unusable.as_ref()).cloned();
         Health { error, frames, dropped, restarts, last_frame, loss: self.loss.clone() }
     }
 }
@@ -221,7 +241,7 @@ impl Feed {
 /// The state of a camera, for `status`.
 #[derive(Clone, Debug)]
 pub struct Health {
-    /// What a trigger would fail with now; `None` while the camera delivers.
+    /// What a trigger would fail with now; `None` while the camera delivers, or could after its activation.
     pub error: Option<CameraError>,
     /// Usable images since the start.
     pub frames: u64,

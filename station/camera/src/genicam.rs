@@ -53,10 +53,10 @@ pub(crate) async fn read(
 
 /// Runs the camera's process until it fails, and then releases the camera.
 async fn run(settings: &Settings, timeout: Duration, shared: &Shared) -> Result<Infallible, CameraError> {
-    let mut process = Process::spawn(settings).await?;
+    let mut process = Process::spawn(settings, shared).await?;
     let (remedy, size) = process.started().await?;
     shared.feed().size = Some(size);
-    let mut session = Session { process: &mut process, remedy, timeout, shared };
+    let mut session = Session { process, remedy, timeout, shared };
     let Err(error) = match settings.trigger {
         Trigger::Software => session.on_request().await,
         Trigger::FreeRun => session.free_run().await,
@@ -68,7 +68,7 @@ async fn run(settings: &Settings, timeout: Duration, shared: &Shared) -> Result<
 }
 
 struct Session<'a> {
-    process: &'a mut Process,
+    process: Process<'a>,
     /// What to do about incomplete frames.
     remedy: String,
     timeout: Duration,
@@ -79,7 +79,7 @@ impl Session<'_> {
     /// Triggers one frame for each request. Only one is ever under way, so a late frame cannot be taken for the next.
     async fn on_request(&mut self) -> Result<Infallible, CameraError> {
         let (shared, remedy) = (self.shared, self.remedy.as_str());
-        let mut camera = SoftwareTrigger::new(&mut *self.process, self.timeout);
+        let mut camera = SoftwareTrigger::new(&mut self.process, self.timeout);
         let is_complete = camera.test().await?;
         shared.update(|feed| {
             feed.recover();

@@ -6,6 +6,8 @@
 //! genicam  a child process ─────────────────────────────────────┘
 //! ```
 //!
+//! Both members of a station with a standby read a network camera. They take turns at a GigE camera (`takeover`).
+//!
 //! **Invariant:** no image is decoded here, and no error, log line or `Debug` text has a password.
 
 mod camera;
@@ -25,7 +27,9 @@ mod rtsp;
 mod secret;
 mod shared_feed;
 mod split;
+mod takeover;
 mod video;
+mod watchdog;
 mod web;
 
 pub use camera::Camera;

@@ -14,15 +14,23 @@ const LOGIN_BACKOFF_MIN: Duration = Duration::from_secs(120);
 /// Longest wait after a rejected login.
 const LOGIN_BACKOFF_MAX: Duration = Duration::from_secs(1800);
 
+/// A standby's stream that ends this soon may have displaced that of the active member, which has then displaced it.
+const DISPLACED_WITHIN: Duration = Duration::from_secs(3);
+
+/// A standby's waits after a stream: the first lets the active member connect, and each displacement doubles it.
+const STANDBY_BACKOFF_MIN: Duration = Duration::from_secs(1);
+const STANDBY_BACKOFF_MAX: Duration = Duration::from_secs(600);
+
 #[derive(Debug)]
 pub(crate) struct Backoff {
     next: Duration,
     next_login: Duration,
+    standby: Duration,
 }
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { next: BACKOFF_MIN, next_login: LOGIN_BACKOFF_MIN }
+        Self { next: BACKOFF_MIN, next_login: LOGIN_BACKOFF_MIN, standby: STANDBY_BACKOFF_MIN }
     }
 }
 
@@ -30,13 +38,20 @@ impl Backoff {
     /// Records that the camera has sent images.
     pub(crate) fn succeed(&mut self) {
         // A camera that restarts may reject the right login once.
-        *self = Self { next_login: BACKOFF_MAX, ..Self::default() };
+        *self = Self { next_login: BACKOFF_MAX, standby: self.standby, ..Self::default() };
     }
 
     pub(crate) fn after_failure(&mut self) -> Duration {
         let wait = self.next;
         self.next = BACKOFF_MAX.min(wait * 2);
         wait
+    }
+
+    /// For a standby whose connection has had images. A camera with room for one stream may end the older one.
+    pub(crate) fn after_standby_stream(&mut self, lasted: Duration) -> Duration {
+        let doubled = STANDBY_BACKOFF_MAX.min(self.standby * 2);
+        self.standby = if lasted < DISPLACED_WITHIN { doubled } else { STANDBY_BACKOFF_MIN };
+        self.standby
     }
 
     pub(crate) fn after_rejected_login(&mut self) -> Duration {
@@ -49,6 +64,16 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn standby_that_is_displaced_again_and_again_leaves_the_camera_alone() {
+        let mut backoff = Backoff::default();
+        let waits = [60, 1, 1, 1, 60].map(|lasted| {
+            backoff.succeed();
+            backoff.after_standby_stream(Duration::from_secs(lasted)).as_secs()
+        });
+        assert_eq!(waits, [1, 2, 4, 8, 1]);
+    }
 
     #[test]
     fn rejected_login_is_tried_again_after_minutes_but_once_soon_if_it_has_worked() {

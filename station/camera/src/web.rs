@@ -24,6 +24,9 @@ use crate::{
 /// Time between snapshots that nobody waits for. They keep the connection, the login and the health current.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same for the active member of a station with a standby, which must notice a lost cable between parts.
+const ACTIVE_IDLE_INTERVAL: Duration = Duration::from_millis(300);
+
 /// Wait after a snapshot that equals the one before: about half a frame.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -42,7 +45,10 @@ pub(crate) async fn read(
     let client = client.map_err(CameraError::Down)?;
     let mut session = Session { client, url, login, has_credentials, challenge: None };
     loop {
-        match timeout(config.timeout, session.fetch()).await.map_err(|_| CameraError::Stalled)?? {
+        shared.feed().watchdog.expect_image(Instant::now().into_std());
+        let content = timeout(config.timeout, session.fetch()).await.map_err(|_| CameraError::Stalled)??;
+        shared.feed().watchdog.record_image(Instant::now().into_std());
+        match content {
             Content::Stream(mut response) => {
                 let pace = Some(Pace::default());
                 return drain::stream(&mut response, Splitter::multipart(), pace, config.timeout, shared)
@@ -60,7 +66,8 @@ pub(crate) async fn read(
 
 /// Waits until a snapshot is due.
 async fn next_snapshot(shared: &Shared) {
-    let idle = Instant::now() + IDLE_INTERVAL;
+    let interval = if shared.is_paired && shared.is_active() { ACTIVE_IDLE_INTERVAL } else { IDLE_INTERVAL };
+    let idle = Instant::now() + interval;
     loop {
         let due = shared.feed().next_request().map_or(idle, Instant::from_std);
         // A timer would round up to the next millisecond.

@@ -17,11 +17,11 @@ use lineside_wire::wall_clock;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
-    FrameHeader, Message, Settings, Trigger,
+    ALIVE, FrameHeader, Message, Role, Settings, Trigger,
     aravis::{Buffer, Camera, Command, Stream},
     counter::FrameCounter,
     pixels::{Format, Layout},
-    setup,
+    presence, setup,
 };
 
 /// Frames that Aravis can fill while one is forwarded. More would only hold older ones.
@@ -37,13 +37,19 @@ const MISFITS_MAX: u32 = 3;
 
 /// Time between two checks that the camera is there. Without a frame, a dead camera looks like an idle one.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+const ACTIVE_PING_INTERVAL: Duration = Duration::from_millis(90);
+const STANDBY_PING_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Silence of the member after which the camera is released. A frozen member would keep it from any other for ever.
+const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(5);
+const ACTIVE_MEMBER_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// Longest wait of either thread before it looks whether the process ends.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 const TRIGGER_MODE: &str = "TriggerMode";
 
-/// Serves the station at the standard input until that closes, a signal comes, or the camera fails.
+/// Serves the station at the standard input until that closes or is silent, a signal comes, or the camera fails.
 ///
 /// # Errors
 /// The standard input is no station.
@@ -55,9 +61,21 @@ pub fn run() -> io::Result<()> {
     requests.read_line(&mut line)?;
     let settings: Settings = serde_json::from_str(&line)?;
     socket.set_read_timeout(Some(WAKE_INTERVAL))?;
-    let station = Station { socket: Mutex::new(&socket), trigger: Mutex::new(()), is_done: Arc::default() };
+    let (ping_interval, silence_max) = match settings.role {
+        Role::Alone => (PING_INTERVAL, MEMBER_SILENCE_MAX),
+        Role::Active => (ACTIVE_PING_INTERVAL, ACTIVE_MEMBER_SILENCE_MAX),
+        Role::Standby => (STANDBY_PING_INTERVAL, MEMBER_SILENCE_MAX),
+    };
+    // Frames fill the socket of a frozen member, and then keep every other message waiting.
+    socket.set_write_timeout(Some(silence_max))?;
+    let (trigger, is_done) = Default::default();
+    let station = Station { socket: Mutex::new(&socket), trigger, is_done, ping_interval, silence_max };
     for signal in [SIGTERM, SIGINT, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&station.is_done))?;
+    }
+    if settings.role == Role::Standby {
+        station.end(check(&settings.id, &station));
+        return Ok(());
     }
     // A failure is reported before the release, which takes seconds if the camera is gone.
     match setup::open(&settings.id) {
@@ -72,6 +90,8 @@ struct Station<'a> {
     /// Held from a software trigger until the camera's mode has been read. Frames wait for it.
     trigger: Mutex<()>,
     is_done: Arc<AtomicBool>,
+    ping_interval: Duration,
+    silence_max: Duration,
 }
 
 impl Station<'_> {
@@ -81,6 +101,8 @@ impl Station<'_> {
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
         if [&line[..]].iter().chain(file).try_for_each(|part| socket.write_all(part)).is_err() {
             self.is_done.store(true, Relaxed);
+            // A later message would be read as the rest of this frame.
+            drop(socket.shutdown(Shutdown::Write));
         }
     }
 
@@ -92,6 +114,18 @@ impl Station<'_> {
         self.is_done.store(true, Relaxed);
         drop(self.socket.lock().unwrap_or_else(PoisonError::into_inner).shutdown(Shutdown::Write));
     }
+}
+
+fn check(id: &str, station: &Station<'_>) -> Result<(), String> {
+    let address = presence::find(id)?;
+    while !station.is_done.load(Relaxed) {
+        presence::read_name(address).map_err(|why| {
+            format!("it does not respond at {address} ({why}); check its cable and its power")
+        })?;
+        station.send(&Message::Found(address), &[]);
+        thread::sleep(station.ping_interval);
+    }
+    Ok(())
 }
 
 fn acquire(
@@ -123,9 +157,11 @@ fn control(
     station: &Station<'_>,
 ) -> Result<(), String> {
     let silent = |why| format!("it has stopped responding ({why}); check its cable and its power");
-    let mut pinged = wall_clock();
+    // Pings measure the member's silence, since neither a pause of the whole machine nor a step of its clock is one.
+    let (mut pinged, mut unanswered, mut request) = (wall_clock(), 0_u32, [0_u8]);
     while !station.is_done.load(Relaxed) {
-        match requests.read(&mut [0]).map_err(|error| error.kind()) {
+        match requests.read(&mut request).map_err(|error| error.kind()) {
+            Ok(1..) if request == [ALIVE] => unanswered = 0,
             Ok(1..) => {
                 // The mode is read during the exposure, so that it delays no trigger.
                 let _held = station.trigger.lock();
@@ -141,7 +177,12 @@ fn control(
             Ok(0) | Err(_) => break,
         }
         // Also if the clock was set back.
-        if !wall_clock().duration_since(pinged).is_ok_and(|since| since < PING_INTERVAL) {
+        if !wall_clock().duration_since(pinged).is_ok_and(|since| since < station.ping_interval) {
+            if station.ping_interval * unanswered >= station.silence_max {
+                return Err(
+                    "it was released, since this member was frozen or overloaded for seconds".to_owned()
+                );
+            }
             camera.ping().map_err(silent)?;
             if !camera.is_controlled() {
                 return Err(
@@ -150,7 +191,7 @@ fn control(
             }
             check_mode(camera, mode)?;
             station.send(&Message::Alive, &[]);
-            pinged = wall_clock();
+            (pinged, unanswered) = (wall_clock(), unanswered + 1);
         }
     }
     Ok(())

@@ -6,12 +6,14 @@
 //! station ◄─ Message, image file ── pixels, counter ◄────┘
 //! ```
 //!
-//! The child forwards every frame. Which one belongs to which part is the station's decision.
+//! The child forwards every frame. Which one belongs to which part is the station's decision. For a standby, it
+//! only checks the camera's `presence`.
 
 mod acquisition;
 mod aravis;
 mod counter;
 mod pixels;
+mod presence;
 mod protocol;
 mod setup;
 mod values;
@@ -20,5 +22,6 @@ pub use acquisition::run;
 pub use aravis::{Device, discover};
 pub use pixels::format_names;
 pub use protocol::{
-    FILE_BYTES_MAX, FrameHeader, Message, NOT_OPENED, SUBCOMMAND, Settings, TRIGGER, Trigger,
+    ALIVE, FILE_BYTES_MAX, FrameHeader, Message, NOT_OPENED, Role, SUBCOMMAND, Settings, TAKEN, TRIGGER,
+    Trigger,
 };

@@ -2,7 +2,10 @@
 //!
 //! Both are the same binary, so this is no released format. [`Settings`] and each [`Message`] are one line of JSON.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    net::Ipv4Addr,
+    time::{Duration, SystemTime},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +14,13 @@ pub const SUBCOMMAND: &str = "run-camera";
 
 /// After the settings, each such byte is a software trigger. The end of the stream releases the camera.
 pub const TRIGGER: u8 = b'T';
+
+/// The station's response to each [`Message::Alive`]. Without it, the process releases the camera.
+pub const ALIVE: u8 = b'A';
+
+/// The [`Message::Failed`] of a camera that is not free.
+pub const TAKEN: &str = "another program controls it; close that program, such as the maker's viewer or a second \
+                         station. After a crash, the camera frees itself in a few seconds";
 
 /// How a [`Message::Failed`] begins if the id has opened no camera. It may be a host name, which the process does not
 /// look up.
@@ -24,6 +34,8 @@ pub const FILE_BYTES_MAX: usize = 64 << 20;
 pub struct Settings {
     /// Its id, serial number, user-defined name or address.
     pub id: String,
+    /// What the member is to the station.
+    pub role: Role,
     /// What starts an exposure.
     pub trigger: Trigger,
     /// The camera's name of a pixel format.
@@ -38,6 +50,17 @@ pub struct Settings {
     pub rate: Option<u32>,
     /// Further features with their values, in order: a selector comes before what it selects. A command needs no value.
     pub features: Vec<(String, String)>,
+}
+
+/// What a member is to its station.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// The station has no standby.
+    Alone,
+    /// It controls the camera, and the other member waits for any failure.
+    Active,
+    /// It only checks that the camera responds.
+    Standby,
 }
 
 /// What starts an exposure.
@@ -61,8 +84,10 @@ pub enum Message {
         /// The width and the height of its frames.
         size: [u32; 2],
     },
-    /// The camera still responds. It comes once a second.
+    /// The camera still responds. It comes once a second, and ten times as often for [`Role::Active`].
     Alive,
+    /// A standby's camera responds at this address. It comes five times a second.
+    Found(Ipv4Addr),
     /// A complete frame, whose file follows the line.
     Frame(FrameHeader),
     /// A frame that lacks data.

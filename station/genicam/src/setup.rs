@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use crate::{
-    FILE_BYTES_MAX, NOT_OPENED, Settings, Trigger,
+    FILE_BYTES_MAX, NOT_OPENED, Settings, TAKEN, Trigger,
     aravis::{Aravis, Camera, Command, Kind, Quantity},
     format_names,
     pixels::{Format, Layout},
@@ -29,9 +29,6 @@ const FORBIDDEN_COMMANDS: [&str; 7] = [
 
 /// Models that send Mono16 with the high byte first, whatever their features say.
 const BIG_ENDIAN_MODELS: [&str; 2] = ["BFLY-PGE-14S2C", "BFLY-PGE-31S4M"];
-
-const TAKEN: &str = "another program controls it; close that program, such as the maker's viewer or a second station. \
-                     After a crash, the camera frees itself in a few seconds";
 
 pub(crate) fn open(id: &str) -> Result<Camera, String> {
     let aravis = Aravis::load()?;

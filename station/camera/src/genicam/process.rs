@@ -12,7 +12,9 @@ use std::{
 };
 
 use bytes::{BufMut as _, BytesMut};
-use lineside_station_genicam::{FILE_BYTES_MAX, FrameHeader, Message, SUBCOMMAND, Settings, TRIGGER};
+use lineside_station_genicam::{
+    ALIVE, FILE_BYTES_MAX, FrameHeader, Message, Role, SUBCOMMAND, Settings, TRIGGER,
+};
 use lineside_wire::wall_clock;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -21,12 +23,12 @@ use tokio::{
 };
 
 use super::software::Link;
-use crate::{error::CameraError, frame::Frame};
+use crate::{error::CameraError, frame::Frame, shared_feed::Shared, watchdog::OVERDUE_MIN};
 
 /// Longest time to find a camera, read its description and set it up.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Silence after which the process hangs. It reports once a second, and gives up on a camera after about five.
+/// Silence after which the process hangs. It reports at least once a second, and gives up on a camera after about five.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// Longest wait for the process to release the camera, which otherwise stays taken for seconds.
@@ -49,7 +51,7 @@ pub(super) enum Event {
     Rejected(String),
 }
 
-pub(super) struct Process {
+pub(super) struct Process<'a> {
     /// Before `child`: its end is what tells the process to release the camera.
     socket: BufReader<UnixStream>,
     child: Reaper,
@@ -57,10 +59,13 @@ pub(super) struct Process {
     line: Vec<u8>,
     file: Option<(FrameHeader, BytesMut)>,
     hangs_at: Instant,
+    shared: &'a Shared,
 }
 
-impl Process {
-    pub(super) async fn spawn(settings: &Settings) -> Result<Self, CameraError> {
+impl<'a> Process<'a> {
+    pub(super) async fn spawn(settings: &Settings, shared: &'a Shared) -> Result<Self, CameraError> {
+        // A standby's process has nothing to release, and would delay the takeover.
+        let patience = if settings.role == Role::Standby { Duration::ZERO } else { RELEASE_TIMEOUT };
         let spawn = async || {
             let (ours, theirs) = net::UnixStream::pair()?;
             let mut command = Command::new(lineside_disk::own_program()?);
@@ -69,23 +74,32 @@ impl Process {
             let mut socket = BufReader::new(UnixStream::from_std(ours)?);
             socket.write_all(format!("{}\n", serde_json::to_string(settings)?).as_bytes()).await?;
             // In a group of its own, so that Ctrl-C lets the member finish its part first.
-            let child = Reaper(command.process_group(0).spawn()?);
+            let child = Reaper(command.process_group(0).spawn()?, patience);
             io::Result::Ok(Self {
                 socket,
                 child,
                 line: Vec::new(),
                 file: None,
                 hangs_at: Instant::now() + START_TIMEOUT,
+                shared,
             })
         };
         spawn().await.map_err(|error| CameraError::Down(format!("cannot start its process: {error}")))
     }
 
     /// Waits until the camera acquires, and returns the remedy for incomplete frames and the size of a frame.
+    ///
+    /// A standby's camera never does, so for it this only ever ends with an error.
     pub(super) async fn started(&mut self) -> Result<(String, [u32; 2]), CameraError> {
         loop {
-            if let (Message::Started { loss_remedy, size }, _) = self.receive().await? {
-                return Ok((loss_remedy, size));
+            match self.receive().await?.0 {
+                Message::Started { loss_remedy, size } => return Ok((loss_remedy, size)),
+                Message::Found(address) => {
+                    let mut feed = self.shared.feed();
+                    feed.address = Some(address);
+                    feed.stand_by();
+                }
+                _ => {}
             }
         }
     }
@@ -96,6 +110,11 @@ impl Process {
             Ok(Ok((Message::Failed(why), _))) => why,
             Ok(Ok(received)) => {
                 self.hangs_at = Instant::now() + SILENCE_MAX;
+                self.shared.feed().watchdog.set_due((Instant::now() + OVERDUE_MIN).into_std());
+                if matches!(received.0, Message::Alive) {
+                    // If the process has ended, the next read says why.
+                    drop(self.socket.get_ref().try_write(&[ALIVE]));
+                }
                 return Ok(received);
             }
             Ok(Err(error)) => {
@@ -137,7 +156,7 @@ impl Process {
     }
 }
 
-impl Link for Process {
+impl Link for Process<'_> {
     async fn trigger(&mut self) {
         // If the process has ended, the next read says why.
         drop(self.socket.write_u8(TRIGGER).await);
@@ -157,18 +176,18 @@ impl Link for Process {
                 }
                 (Message::Incomplete, _) => return Ok(Event::Incomplete),
                 (Message::Rejected(why), _) => return Ok(Event::Rejected(why)),
-                (Message::Started { .. } | Message::Alive | Message::Failed(_), _) => {}
+                (Message::Started { .. } | Message::Found(_) | Message::Alive | Message::Failed(_), _) => {}
             }
         }
     }
 }
 
-/// Waits for the process to end, and kills it if it does not. That blocks only the camera's own thread.
-struct Reaper(Child);
+/// Waits so long for the process to end, and kills it if it does not. That blocks only the camera's own thread.
+struct Reaper(Child, Duration);
 
 impl Drop for Reaper {
     fn drop(&mut self) {
-        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        let deadline = Instant::now() + self.1;
         while matches!(self.0.try_wait(), Ok(None)) && Instant::now() < deadline {
             thread::sleep(EXIT_POLL);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_station_genicam::{Settings, Trigger, format_names};
+use lineside_station_genicam::{Role, Settings, Trigger, format_names};
 use percent_encoding::percent_decode_str;
 
 use crate::config::{CameraConfig, CameraMode, Problem};
@@ -23,6 +23,7 @@ pub(crate) fn settings(id: &str, config: &CameraConfig) -> Settings {
     let features = config.features.iter().filter_map(|text| feature(text));
     Settings {
         id: percent_decode_str(id).decode_utf8_lossy().into_owned(),
+        role: Role::Alone,
         trigger: trigger(config),
         format: config.format.clone(),
         region: config.region,
