@@ -67,6 +67,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::UPSTREAMS_CHECK, &[Node, Gateway, Admin]),
     (STATIONS_LIST, EVERYBODY),
     (STATIONS_TRIGGER, EVERYBODY),
+    // A command on a member's machine has that member's identity, and the CA host may be the machine that was lost.
+    (STATIONS_SWITCH, &[Node, Gateway, Admin]),
     // The gateway that passes a request on has checked its caller.
     (STATIONS_FORWARD, &[Node, Gateway]),
     // It opens any address, and stores passwords.
@@ -106,6 +108,9 @@ pub const STATIONS_LIST: &str = "stations.list";
 
 /// Triggers a station, on whichever member it runs.
 pub const STATIONS_TRIGGER: &str = "stations.trigger";
+
+/// Makes the other member of a station with a standby the active one.
+pub const STATIONS_SWITCH: &str = "stations.switch";
 
 /// Lists or triggers the stations of the member that gets it, and of no other.
 pub const STATIONS_FORWARD: &str = "stations.forward";

@@ -188,6 +188,18 @@ tests:
         eval_time: 12m
         exp_samples: []
 
+  - name: one standby restarts, and another stays away
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_station_standby_ready{station="press"}', values: 1 0 0 1x17 }
+      - { series: 'lineside_station_standby_ready{station="weld"}', values: 1 0x19 }
+    promql_expr_test:
+      - expr: count by (alertname, station) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="LinesideStandbyNotReady", station="weld"}', value: 1 }
+
   - name: the NOK share jumps at one of two gateways, another falls to zero, and a station falls silent
     interval: 1m
     input_series:

@@ -120,6 +120,14 @@ groups:
           summary: "A station with the model {{ $labels.model }} does not run, or its camera, PLC or model fails"
           description: "Which one, and why: lineside stations"
 
+      - alert: LinesideStandbyNotReady
+        expr: min by (station) (lineside_station_standby_ready) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby of {{ $labels.station }} could not take over"
+          description: "Why: lineside stations"
+
       - alert: LinesideStationErrors
         expr: |
           sum by (station) (rate(lineside_station_results_total{verdict="error"}[5m]))

@@ -128,6 +128,7 @@ fn dispatched(call: &Call<'_>) -> Outcome {
         Method::TokensCreate => drop(params.read::<Invite>()?),
         Method::UpstreamsCheck => drop(params.read::<CheckParams>()?),
         Method::StationsTrigger => drop(params.read::<crate::stations::TriggerParams>()?),
+        Method::StationsSwitch => drop(params.read::<crate::stations::SwitchParams>()?),
         Method::ModelsList
         | Method::StationsList
         | Method::UpstreamsList

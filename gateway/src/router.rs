@@ -415,6 +415,7 @@ async fn handle(
         Endpoint::Stations => stations::answer_list(shard, &mut ctx).await,
         Endpoint::StationImage => stations::answer_image(shard, &mut ctx).await,
         Endpoint::StationTrigger => stations::answer_trigger(shard, &mut ctx).await,
+        Endpoint::StationSwitch => stations::answer_switch(shard, &mut ctx).await,
         Endpoint::Commissioning(action) => commissioning::answer(shard, &mut ctx, action).await,
         Endpoint::Login => manage::login::answer(&mut ctx).await,
         Endpoint::Records(action) => {
@@ -468,7 +469,8 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
         Endpoint::Ready => {
             let asked = ProbeQuery::of(query);
             let checks = if asked.is_for_virtual_ip {
-                shard.shared.virtual_ip_checks(&*shard.cluster)
+                let stations = shard.services.stations().and_then(|stations| stations.virtual_ip_check());
+                shard.shared.virtual_ip_checks(&*shard.cluster, stations)
             } else {
                 shard.shared.checks(&*shard.cluster)
             };

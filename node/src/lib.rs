@@ -156,6 +156,16 @@ pub fn check_version(
     RepositoryVersion::check(repository, &VersionId { name, version }, schema())
 }
 
+/// Reads where a pushed version is to be placed: see [`RepositoryVersion::placement`].
+#[must_use]
+pub fn version_placement(
+    repository: &Path,
+    name: lineside_wire::ModelName,
+    version: lineside_wire::ModelVersion,
+) -> Option<(u16, String)> {
+    RepositoryVersion::placement(repository, &VersionId { name, version }, schema())
+}
+
 /// Lists the versions in a repository, by name and number.
 ///
 /// # Errors

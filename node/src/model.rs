@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
 };
@@ -12,7 +12,7 @@ use lineside_node_generation::Generator;
 use lineside_node_repository::{Signature, VersionId, settings::Settings};
 use lineside_node_runtime::backend::{Options, STACK_BYTES, Session, providers::shares_cores};
 use lineside_node_tasks::Tasks;
-use lineside_wire::{EngineInfo, ExecutionInfo, NodeId};
+use lineside_wire::{EngineInfo, ExecutionInfo, NodeId, fingerprint};
 
 use crate::{
     batcher::{BatchRules, WaitingRequest},
@@ -51,6 +51,7 @@ pub(crate) struct Model {
     pub(crate) generator: Option<Generator>,
     /// Its steps, where it is a pipeline.
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,
+    fingerprint: OnceLock<String>,
     jobs: RequestSender,
     /// Gone with the last worker.
     scheduler: Weak<Scheduler>,
@@ -158,9 +159,30 @@ impl Model {
             sessions: ready.generator.as_ref().map_or(count, |generator| generator.info().slots),
             generator: ready.generator,
             pipeline: ready.pipeline,
+            fingerprint: OnceLock::new(),
             jobs,
             scheduler: Arc::downgrade(&scheduler),
             ended,
+        })
+    }
+
+    /// Identifies its files and settings as they were loaded, with those of a pipeline's steps, whatever their versions.
+    pub(crate) fn fingerprint(&self) -> &str {
+        self.fingerprint.get_or_init(|| {
+            let identity = self.tasks.identity(&self.settings);
+            let mut parts = vec![self.info.sha256.as_str(), identity.as_str()];
+            for task in &self.info.tasks {
+                // The identity lacks what other files say, such as the labels.
+                let read = task
+                    .settings
+                    .iter()
+                    .filter(|it| !["default", "model.toml"].contains(&it.origin.as_str()));
+                parts.extend(read.map(|it| it.value.as_str()));
+                parts.extend(task.output.iter().map(|output| output.labels_hash.as_str()));
+            }
+            let steps = self.pipeline.iter().flat_map(|pipeline| &pipeline.stable.steps);
+            parts.extend(steps.map(|step| step.model.fingerprint()));
+            fingerprint(parts)
         })
     }
 

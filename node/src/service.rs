@@ -148,6 +148,19 @@ struct CallTerms {
 }
 
 impl NodeService {
+    /// Identifies the versions that serve where none is named: the usual one and its canary. It is equal on nodes with
+    /// the same files and settings.
+    ///
+    /// # Errors
+    /// No version is loaded.
+    pub fn fingerprint(&self, name: &ModelName) -> Result<String, Fault> {
+        let (models, rollout) = (&self.node_state.loaded_models, self.node_state.rollouts.running(name));
+        let usual = models.find(name, None)?;
+        let canary = rollout.and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
+        let canary = canary.filter(|canary| canary.id != usual.id);
+        Ok([usual].iter().chain(&canary).map(|model| model.fingerprint()).collect())
+    }
+
     /// Forgets the states of all sequences. For a node that was kept from them for a while: their callers were told that
     /// they are lost, and may have begun again elsewhere under the same names.
     pub fn forget_sequences(&self) {

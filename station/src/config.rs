@@ -1,5 +1,6 @@
 //! The settings of a station: one `[[stations]]` table.
 
+mod standby;
 #[cfg(test)]
 mod tests;
 mod trigger;
@@ -30,8 +31,10 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub struct StationConfig {
     /// Its name in routes, metrics and logs.
     pub name: String,
-    /// The one member that runs it.
+    /// The member that runs it.
     pub member: String,
+    /// The member that takes over when that one fails.
+    pub standby: Option<String>,
     /// The model, pipeline or route. Empty if there are recipes, or if it only records images.
     pub model: String,
     /// The model, pipeline or route for each number that a trigger may name.
@@ -69,6 +72,7 @@ impl Default for StationConfig {
         Self {
             name: String::new(),
             member: String::new(),
+            standby: None,
             model: String::new(),
             recipes: BTreeMap::new(),
             region: None,
@@ -120,7 +124,8 @@ impl StationConfig {
         check(!self.is_per_part() || !self.has_timer(), "camera_mode", problem)?;
         let problem = "has no effect with camera_mode = \"trigger\", where the image is the trigger";
         check(!self.camera_triggers() || self.camera_delay.is_zero(), "camera_delay", problem)?;
-        self.trigger.validate()
+        self.trigger.validate()?;
+        self.validate_standby()
     }
 
     fn validate_models(&self) -> Result<(), InvalidStation> {
@@ -171,20 +176,20 @@ impl StationConfig {
 
     /// Why this station and `other` cannot both exist.
     pub fn conflict(&self, other: &Self) -> Option<InvalidStation> {
-        use TriggerConfig::{ModbusServer, PlcClient};
+        use TriggerConfig::ModbusServer;
         let name = &other.name;
+        let shares_member = self.members().any(|ours| other.members().any(|theirs| ours == theirs));
+        let taken = other.blocks();
+        let overlap = self.blocks().iter().position(|ours| taken.iter().any(|theirs| ours.overlaps(theirs)));
         let (key, problem) = match (&self.trigger, &other.trigger) {
             _ if self.name == *name => ("name", "is that of another station; rename one".to_owned()),
-            (ModbusServer(ours), ModbusServer(theirs))
-                if self.member == other.member && ours.shares_port(theirs) =>
-            {
+            (ModbusServer(ours), ModbusServer(theirs)) if shares_member && ours.shares_port(theirs) => {
                 ("trigger.listen", format!("is also that of station {name}; choose another port"))
             }
-            (PlcClient(ours), PlcClient(theirs)) if ours.block().overlaps(&theirs.block()) => (
-                "trigger.base",
+            _ => (
+                if overlap? == 0 { "trigger.base" } else { "trigger.standby_base" },
                 format!("overlaps the registers of station {name} in the same PLC; move one map"),
             ),
-            _ => return None,
         };
         Some(InvalidStation { key, problem })
     }
@@ -212,7 +217,11 @@ impl StationConfig {
     }
 
     pub(crate) fn register_map(&self) -> RegisterMap {
-        RegisterMap { has_recipes: !self.recipes.is_empty(), part_id: self.trigger.part_id() }
+        RegisterMap {
+            has_recipes: !self.recipes.is_empty(),
+            part_id: self.trigger.part_id(),
+            has_standby: self.standby.is_some() && matches!(self.trigger, TriggerConfig::PlcClient(_)),
+        }
     }
 }
 

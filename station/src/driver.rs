@@ -24,7 +24,7 @@ use lineside_wire::{
 
 use crate::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
-    StationConfig, TriggerConfig, cadence::Cadence, status::Progress,
+    StationConfig, TriggerConfig, cadence::Cadence, pair::Side, status::Progress,
 };
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
@@ -41,6 +41,8 @@ pub(crate) enum Request {
     Tick,
     /// The station shuts down.
     Stop,
+    /// It shuts down for other settings, with their hash or 0.
+    Retire(u32),
 }
 
 /// The end of an inspection's step, with the inspection's number.
@@ -72,6 +74,8 @@ pub(crate) struct Driver {
     observer: Arc<dyn Observer>,
     current: Current,
     cadence: Cadence,
+    /// Only with a standby.
+    side: Option<Side>,
     /// The signals as the trace has them.
     traced: Option<(PlcSignals, StationSignals)>,
     /// A verdict that the PLC's client has not written yet, by its deadline. The observer does not know of it.
@@ -86,6 +90,7 @@ impl Driver {
         camera: Camera,
         inspector: Arc<dyn Inspector>,
         observer: Arc<dyn Observer>,
+        side: Option<Side>,
     ) -> Self {
         let timing = Timing {
             camera_delay: config.camera_delay,
@@ -96,9 +101,13 @@ impl Driver {
                 CameraMode::Trigger => Mode::Trigger,
             },
         };
-        let machine = Machine::new(timing, Instant::now().into_std());
+        let mut machine = Machine::new(timing, Instant::now().into_std());
+        if let Some(side) = &side {
+            machine = machine.with_standby(side.check(&camera));
+        }
         let signals = machine.signals();
-        let progress = Progress::new(machine.state(), signals.counts);
+        let progress =
+            Progress { stands_by: side.is_some(), ..Progress::new(machine.state(), signals.counts) };
         let (signals, progress) = (watch::Sender::new(signals), watch::Sender::new(progress));
         let (current, cadence) = Default::default();
         Self {
@@ -109,6 +118,7 @@ impl Driver {
             observer,
             current,
             cadence,
+            side,
             traced: None,
             undelivered: None,
             signals,
@@ -130,6 +140,7 @@ impl Driver {
                 request = requests.recv() => self.take_request(request.unwrap_or(Request::Stop)),
                 step = finish_step(&mut self.current.step) => self.take_step(step),
                 image = self.camera.next_part(), if self.config.is_per_part() => self.take_part_image(image),
+                () = next_check(&mut self.side) => self.check_side(),
                 () = sleep_until(self.machine.next_wake().into()) => self.apply(Input::Wake),
             }
         }
@@ -144,6 +155,11 @@ impl Driver {
             Request::Call { part, recipe, caller } => {
                 // An inspection that is past its deadline must not make this caller busy.
                 self.apply(Input::Wake);
+                self.check_side();
+                if !self.machine.takes_parts() {
+                    _ = caller.send(Err(TriggerError::NotActive));
+                    return;
+                }
                 // Before the trigger, which may end the inspection at once.
                 if self.machine.state() == State::Idle {
                     self.current = Current { part, recipe, caller: Some(caller), ..Current::default() };
@@ -159,6 +175,13 @@ impl Driver {
             }
             Request::Tick => self.apply(Input::Trigger),
             Request::Stop => self.apply(Input::Stop),
+            Request::Retire(next) => self.apply(Input::Retire(next)),
+        }
+    }
+
+    fn check_side(&mut self) {
+        if let Some(condition) = self.side.as_ref().map(|side| side.check(&self.camera)) {
+            self.apply(Input::Condition(condition));
         }
     }
 
@@ -269,6 +292,7 @@ impl Driver {
                 progress.looks_per_part = self.cadence.is_per_part();
             }
             (progress.state, progress.counts) = (self.machine.state(), signals.counts);
+            progress.stands_by = !self.machine.is_active();
             if let Some((inspection, _)) = finished.last() {
                 progress.last = Some(inspection.summary());
                 progress.last_prediction =
@@ -292,6 +316,9 @@ impl Driver {
         if let Some(failure) = failure {
             self.apply(failure);
         }
+        if self.side.as_ref().is_some_and(|side| side.follow(self.machine.is_active(), &self.camera)) {
+            self.check_side();
+        }
     }
 
     fn trace(&mut self, station: StationSignals) {
@@ -308,6 +335,7 @@ impl Driver {
         let (code, message) = match signals.result.filter(|_| signals.deadline == Some(*deadline)) {
             Some(Outcome::Ok | Outcome::Nok) => return,
             Some(Outcome::Error(code)) => (code, None),
+            None if !self.machine.is_active() => (ErrorCode::Switched, None),
             None => (ErrorCode::Deadline, Some("the PLC went on before it had the verdict".to_owned())),
         };
         self.observer.observe(&Inspection {
@@ -417,6 +445,12 @@ async fn finish_step(step: &mut Option<BoxFuture<Step>>) -> Step {
     finished
 }
 
+/// Waits until a side is to be checked, if there is one. Cancel safe.
+async fn next_check(side: &mut Option<Side>) {
+    let Some(side) = side else { return pending().await };
+    side.next_check().await;
+}
+
 /// Why a call got no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TriggerError {
@@ -432,6 +466,9 @@ pub enum TriggerError {
     /// Nothing was started.
     #[error("a part number has 1 to {PART_BYTES_MAX} bytes, and no control characters")]
     InvalidPart,
+    /// This member is not the station's active one, or is still taking over the camera. Nothing was started.
+    #[error("this member is not the station's active one")]
+    NotActive,
     /// The station no longer runs.
     #[error("the station has stopped")]
     Stopped,

@@ -13,6 +13,7 @@ mod cadence;
 mod config;
 mod driver;
 mod inspection;
+mod pair;
 mod plc;
 mod registers;
 mod station;
@@ -31,6 +32,7 @@ pub use driver::TriggerError;
 pub use inspection::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
 };
+pub use pair::{PairInput, PairStatus};
 #[doc(hidden)]
 pub use plc::{fuzz_ethernet_ip, fuzz_requests, fuzz_s7};
 pub use station::{Station, StationHandle};

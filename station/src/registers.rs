@@ -6,8 +6,10 @@ use lineside_station_machine::{ErrorCode, Outcome, PART_ID_CHARS_MAX, Part, PlcS
 
 use crate::config::{ByteOrder, PartIdConfig};
 
-/// Offsets. The PLC has the first four and the identifier, the station those from the result's recipe on.
+/// Offsets. The PLC has the first five and the identifier, the station those from the offer on.
 const RECIPE: u16 = 3;
+const SELECTED: u16 = 4;
+pub(crate) const OFFER: u16 = 5;
 const RESULT_RECIPE: u16 = 9;
 pub(crate) const READY: u16 = 10;
 const RESULT: u16 = 12;
@@ -27,6 +29,8 @@ pub(crate) const HEARTBEAT_WORD: usize = 6;
 pub(crate) struct RegisterMap {
     pub(crate) has_recipes: bool,
     pub(crate) part_id: Option<PartIdConfig>,
+    /// Whether the PLC chooses between this block and another member's.
+    pub(crate) has_standby: bool,
 }
 
 /// One request of a client.
@@ -44,7 +48,8 @@ impl RegisterMap {
 
     /// The registers that the PLC writes.
     pub(crate) fn plc_ranges(self) -> [Range<u16>; 2] {
-        [0..RECIPE + u16::from(self.has_recipes), PART_ID..self.length()]
+        let end = if self.has_standby { SELECTED + 1 } else { RECIPE + u16::from(self.has_recipes) };
+        [0..end, PART_ID..self.length()]
     }
 
     /// The length of the map up to the PLC's last register.
@@ -64,13 +69,19 @@ impl RegisterMap {
             });
             part.id.iter_mut().zip(bytes).take(length.into()).for_each(|(to, byte)| *to = byte);
         }
-        PlcSignals { trigger: Some(registers[0] != 0), acknowledge: registers[1] != 0, part }
+        let selected = self.has_standby.then(|| registers[usize::from(SELECTED)] == 1);
+        PlcSignals { trigger: Some(registers[0] != 0), acknowledge: registers[1] != 0, part, selected }
     }
 
     /// All the station's registers.
     pub(crate) fn encode(self, signals: &StationSignals) -> Write {
         let counts = signals.counts;
         let values = [
+            signals.offer as u16,
+            (signals.hash >> 16) as u16,
+            signals.hash as u16,
+            // Always in one request with the part number. The result's own request may arrive late, beside another's.
+            result(signals),
             signals.recipe,
             signals.ready.into(),
             signals.busy.into(),
@@ -86,8 +97,12 @@ impl RegisterMap {
             counts.errors as u16,
             counts.missed as u16,
         ];
-        let offset = if self.has_recipes { RESULT_RECIPE } else { READY };
-        Write { offset, values: values[usize::from(offset - RESULT_RECIPE)..].to_vec() }
+        let offset = match self {
+            Self { has_standby: true, .. } => OFFER,
+            Self { has_recipes: true, .. } => RESULT_RECIPE,
+            _ => READY,
+        };
+        Write { offset, values: values[usize::from(offset - OFFER)..].to_vec() }
     }
 
     /// The requests that change the PLC's registers from `before`, if that is known, to `after`.
@@ -144,6 +159,11 @@ pub(crate) fn is_plausible(words: &StationWords) -> bool {
     is_in_range && is_explained
 }
 
+/// Whether a member can have left these words, which are those from [`OFFER`] on.
+pub(crate) fn is_plausible_offer(words: &[u16]) -> bool {
+    matches!(words, [0..=3, _, _, 0..=3])
+}
+
 fn result(signals: &StationSignals) -> u16 {
     signals.result.map_or(0, Outcome::number)
 }
@@ -162,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    const RECIPES: RegisterMap = RegisterMap { has_recipes: true, part_id: None };
+    const RECIPES: RegisterMap = RegisterMap { has_recipes: true, part_id: None, has_standby: false };
 
     #[test]
     fn registers_follow_the_reference() {
@@ -182,6 +202,18 @@ mod tests {
             RegisterMap::default().encode(&signals),
             Write { offset: 10, values: values[1..].to_vec() }
         );
+    }
+
+    #[test]
+    fn standby_words_follow_the_reference() {
+        let map = RegisterMap { has_standby: true, ..RegisterMap::default() };
+        let (offer, result) = (lineside_station_machine::Offer::HandOver, Some(Outcome::Nok));
+        let signals = StationSignals { offer, hash: 0x1234_5678, result, part: 7, ..Default::default() };
+        let Write { offset, values } = map.encode(&signals);
+        assert_eq!((offset, &values[..9]), (5, &[2, 0x1234, 0x5678, 2, 0, 0, 0, 2, 7][..]));
+        assert!(is_plausible_offer(&values[..4]) && !is_plausible_offer(&[1500, 0, 0, 0]));
+        assert_eq!((map.plc_length(), map.decode(&[0, 0, 0, 0, 1]).selected), (5, Some(true)));
+        assert_eq!(RECIPES.decode(&[0, 0, 0, 0, 1]).selected, None);
     }
 
     #[test]

@@ -18,8 +18,9 @@ use serde::Deserialize;
 use tracing::Instrument;
 
 use crate::{
-    Inspection, Inspector, Observer, PlcStatus, StationConfig, Status, TriggerConfig,
+    Inspection, Inspector, Observer, PairInput, PairStatus, PlcStatus, StationConfig, Status, TriggerConfig,
     driver::{Driver, Request, TriggerError},
+    pair::Side,
     plc::{self, Link},
     status::Progress,
 };
@@ -45,27 +46,28 @@ pub struct StationHandle {
     requests: mpsc::Sender<Request>,
     progress: watch::Receiver<Progress>,
     plc: Option<watch::Receiver<PlcStatus>>,
+    pair: Option<(watch::Sender<PairInput>, watch::Receiver<PairStatus>)>,
 }
 
 impl Station {
     /// Starts the camera and the trigger of a [valid](StationConfig::validate) `config`, on the current tokio runtime.
     ///
-    /// A port in use, an absent PLC and an absent camera are retried, and show in the status.
+    /// A port in use, an absent PLC and an absent camera are retried, and show in the status. With `standby`, it is
+    /// the side of `member`, and waits for [`StationHandle::update_pair`].
     pub fn start(config: StationConfig, inspector: Arc<dyn Inspector>, observer: Arc<dyn Observer>) -> Self {
         let span = tracing::info_span!("station", station = config.name);
         let config = Arc::new(config);
-        let camera = Arc::new(Camera::start(&config.name, config.camera.clone()));
-        let driver = Driver::new(Arc::clone(&config), Camera::clone(&camera), inspector, observer);
+        let start = if config.standby.is_some() { Camera::start_paired } else { Camera::start };
+        let camera = Arc::new(start(&config.name, config.camera.clone()));
+        let status = watch::Sender::new(PlcStatus { block: config.trigger.block(), ..PlcStatus::default() });
+        let plc = config.has_plc().then(|| status.subscribe());
+        let side = config.standby.is_some().then(|| Side::new(&config, plc.clone()));
+        let pair = side.as_ref().map(|side| (side.input.clone(), side.status.subscribe()));
+        let driver = Driver::new(Arc::clone(&config), Camera::clone(&camera), inspector, observer, side);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let mut tasks = JoinSet::new();
-        let mut plc = None;
-        let mut link = |address: String| {
-            let status = watch::Sender::new(PlcStatus {
-                address,
-                block: config.trigger.block(),
-                ..PlcStatus::default()
-            });
-            plc = Some(status.subscribe());
+        let link = |address: String| {
+            status.send_modify(|status| status.address = address);
             Link { map: config.register_map(), requests: requests.clone(), signals: driver.signals(), status }
         };
         match config.trigger.clone() {
@@ -90,7 +92,7 @@ impl Station {
         }
         let progress = driver.progress();
         tasks.spawn(driver.run(inbox).instrument(span));
-        let handle = StationHandle { config, camera: Arc::downgrade(&camera), requests, progress, plc };
+        let handle = StationHandle { config, camera: Arc::downgrade(&camera), requests, progress, plc, pair };
         Self { handle, camera, tasks }
     }
 
@@ -100,9 +102,19 @@ impl Station {
     }
 
     /// Ends a running inspection with an error, tells the PLC, and frees the port and the camera.
-    pub async fn stop(mut self) {
+    pub async fn stop(self) {
+        self.end(Request::Stop).await;
+    }
+
+    /// Stops it for other settings, whose [hash](PairInput::hash) is `next`, or 0 if that is not known yet. The PLC then
+    /// takes no standby that still has the old ones.
+    pub async fn retire(self, next: u32) {
+        self.end(Request::Retire(next)).await;
+    }
+
+    async fn end(mut self, request: Request) {
         let stop = async {
-            drop(self.handle.requests.send(Request::Stop).await);
+            drop(self.handle.requests.send(request).await);
             while self.tasks.join_next().await.is_some() {}
         };
         if timeout(STOP_TIMEOUT, stop).await.is_err() {
@@ -143,6 +155,22 @@ impl StationHandle {
             .await
             .map_err(|_| TriggerError::Stopped)?;
         result.await.unwrap_or(Err(TriggerError::Stopped))
+    }
+
+    /// Changes what a station with a standby knows of its member.
+    pub fn update_pair(&self, change: impl FnOnce(&mut PairInput)) {
+        let Some((input, _)) = &self.pair else { return };
+        input.send_if_modified(|input| {
+            let before = input.clone();
+            change(input);
+            input.is_confirmed &= !before.is_confirmed || before.hash == input.hash;
+            *input != before
+        });
+    }
+
+    /// This member's role, if the station has a standby. The channel closes when the station stops.
+    pub fn pair(&self) -> Option<watch::Receiver<PairStatus>> {
+        self.pair.as_ref().map(|(_, status)| status.clone())
     }
 
     /// The camera's last image, and its number. No part waits for it, or loses it.

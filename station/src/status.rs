@@ -103,6 +103,9 @@ pub struct PlcStatus {
     pub check: Option<&'static str>,
     /// The kind of its last S7 connection: `op` or `pg`.
     pub connection: Option<&'static str>,
+    /// When the server last got a request, also as a standby.
+    #[serde(skip)]
+    pub last_request: Option<Instant>,
     #[serde(skip)]
     pub(crate) rejection: Option<Rejection>,
 }
@@ -120,6 +123,8 @@ pub(crate) struct Rejection {
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) state: State,
+    /// Whether the station's other member is the active one, or neither is.
+    pub(crate) stands_by: bool,
     pub(crate) counts: Counts,
     pub(crate) last: Option<Inspection>,
     /// Its prediction's JSON.
@@ -145,9 +150,14 @@ impl Status {
             problems.push("the station has stopped".to_owned());
         }
         problems.extend(camera.error.as_ref().map(CameraError::to_string));
-        problems.extend(plc.as_ref().and_then(PlcStatus::problem));
+        // A PLC connects to only one of two servers.
+        let needs_plc = !progress.stands_by || matches!(config.trigger, TriggerConfig::PlcClient(_));
+        problems
+            .extend(plc.as_ref().and_then(|plc| if needs_plc { plc.problem() } else { plc.error.clone() }));
         problems.extend(plc.as_ref().and_then(|plc| plc.rejected_request(now)));
-        if let Some(error) = progress.last.as_ref().and_then(|last| last.error.as_ref()) {
+        // A standby gets no next part that would end this problem.
+        let last = progress.last.as_ref().filter(|_| !progress.stands_by);
+        if let Some(error) = last.and_then(|last| last.error.as_ref()) {
             problems.push(format!("the last inspection ended with error {}: {}", error.code, error.message));
         }
         if progress.last_missed.is_some_and(|missed| now < missed + MISSED_SHOWN_FOR) {
@@ -202,6 +212,7 @@ impl Progress {
     pub(crate) fn new(state: State, counts: Counts) -> Self {
         Self {
             state,
+            stands_by: false,
             counts,
             last: None,
             last_prediction: None,
@@ -267,7 +278,7 @@ impl PlcStatus {
         unchecked.into_iter().chain(console).filter(|_| self.connected).map(str::to_owned).collect()
     }
 
-    fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         let address = &self.address;
         match (&self.error, self.last_rejected) {
             (Some(error), _) => Some(error.clone()),

@@ -47,7 +47,11 @@ impl Trace {
             ("error", station.result.and_then(Outcome::error).map_or(0, ErrorCode::number).into()),
             ("score", registers::score(station).into()),
         ];
-        let changed = current.into_iter().filter(|(name, value)| self.values.get(*name) != Some(value));
+        let standby = plc.selected.into_iter().flat_map(|selected| {
+            [("selected", Value::from(u8::from(selected))), ("offer", Value::from(station.offer as u16))]
+        });
+        let changed =
+            current.into_iter().chain(standby).filter(|(name, value)| self.values.get(*name) != Some(value));
         let values: Map<_, _> = changed.map(|(name, value)| (name.to_owned(), value)).collect();
         if values.is_empty() {
             return;

@@ -1,7 +1,7 @@
 //! The examples in the help of the main commands. `infer`, `run` and `jobs` have their own, with quotes and comments.
 
 /// Each is shown by the command that its words name, and by those above it.
-const EXAMPLES: [&str; 22] = [
+const EXAMPLES: [&str; 23] = [
     "up --models ./models",
     "node --models ./models --seed 10.0.0.5",
     "gateway --http 0.0.0.0:8080",
@@ -14,6 +14,7 @@ const EXAMPLES: [&str; 22] = [
     "status --json",
     "stations trigger press-1 --part 4711",
     "stations watch press-1",
+    "stations switch press-1 --to weld",
     "records --station press-1 --verdict nok",
     "records export csv --to parts.csv",
     "token create",

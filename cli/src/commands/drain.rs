@@ -22,8 +22,8 @@ use crate::{
     output::{self, FormatArgs},
 };
 
-/// Beyond the time that a member has for what runs: its notice and its goodbye.
-const GOODBYE: Duration = Duration::from_secs(15);
+/// Beyond the time that a member has for what runs: its stations' handover, its notice and its goodbye.
+const GOODBYE: Duration = Duration::from_secs(25);
 
 /// The flags of all three.
 #[derive(Debug, Args)]
@@ -49,7 +49,7 @@ pub(crate) struct DrainArgs {
     /// Do not wait until the member has left
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-    /// How long to wait; the drain continues after a timeout [default: member.drain_within plus 15s]
+    /// How long to wait; the drain continues after a timeout [default: member.drain_within plus 25s]
     #[arg(long, value_name = "TIME", value_parser = humantime)]
     timeout: Option<Duration>,
 }

@@ -40,7 +40,7 @@ struct Row {
 }
 
 /// What only the gateway says, about requests that no node has seen.
-const OF_THE_GATEWAY: [(&str, u16, &str, &str); 33] = [
+const OF_THE_GATEWAY: [(&str, u16, &str, &str); 34] = [
     (
         "UNAUTHENTICATED",
         401,
@@ -83,6 +83,12 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 33] = [
         409,
         "the station is busy, or a PLC or its camera triggers it",
         "treat the part as not OK; wait for each result",
+    ),
+    (
+        "SWITCH_REJECTED",
+        409,
+        "the station has no standby, or that did not take over",
+        "`lineside stations` says whether it is ready",
     ),
     ("JOB_NOT_FOUND", 404, "unknown job id", "`lineside jobs` lists the jobs"),
     (

@@ -1,4 +1,4 @@
-//! `lineside stations`: lists the stations of the cluster, or triggers one.
+//! `lineside stations`: lists the stations of the cluster, triggers one, or switches it to its standby.
 
 mod watch;
 
@@ -7,7 +7,7 @@ use std::{fmt::Write as _, time::Duration};
 use clap::{Args, Subcommand};
 use lineside_certs::roles;
 use lineside_client::{AskError, Client, Standing};
-use lineside_gateway::stations::{Part, StationList, TriggerParams};
+use lineside_gateway::stations::{ActiveMember, Part, StationList, SwitchParams, TriggerParams};
 use lineside_mesh::Destination;
 use lineside_wire::{Empty, MemberRow};
 use serde_json::Value;
@@ -21,6 +21,9 @@ use crate::{
 
 /// Longest wait for a result: more than the longest deadline of a station, and the gateway's search for it.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// Longest wait for a switch: more than a member's own, and its search for the station.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Longest wait for the stations in `lineside status`. A gateway waits up to 2 s for the other gateways.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,6 +56,19 @@ enum StationsCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
+    /// Make a station's standby the active member, between two parts
+    Switch {
+        /// The station's name
+        name: String,
+        /// The member that shall be active [default: the standby]
+        #[arg(long, value_name = "MEMBER")]
+        to: Option<String>,
+        /// Confirm that its models and settings are the right ones, and that an absent member is disconnected
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Show the signals between a station and its PLC as they change
     #[command(after_help = "Runs until Ctrl-C. As JSON, each change is one line.")]
     Watch {
@@ -77,6 +93,10 @@ impl StationsArgs {
             Some(StationsCommand::Trigger { name, part, recipe, common }) => {
                 let params = TriggerParams { station: name, part: part.map(Part::Text), recipe };
                 common.run(async |client, gateway, format| inspect(client, gateway, &params, format).await)
+            }
+            Some(StationsCommand::Switch { name, to, force, common }) => {
+                let params = SwitchParams { station: name, to, force };
+                common.run(async |client, gateway, format| switch(client, gateway, &params, format).await)
             }
             Some(StationsCommand::Watch { name, common }) => {
                 common.run(async |client, gateway, format| watch::run(client, gateway, &name, format).await)
@@ -158,6 +178,18 @@ async fn inspect(client: &Client, gateway: &MemberRow, params: &TriggerParams, f
     Ok(if result["result"] == "OK" { Exit::Ok } else { Exit::Failure })
 }
 
+async fn switch(client: &Client, gateway: &MemberRow, params: &SwitchParams, format: Format) -> Outcome {
+    // One attempt: a second one would switch back.
+    let to = Destination { node: gateway.node, address: gateway.address };
+    let asked = client.pool().ask_at(to, roles::STATIONS_SWITCH, params, Instant::now() + SWITCH_TIMEOUT);
+    let active: ActiveMember = asked.await.map_err(|error| {
+        let AskError::Refused { fault, .. } = error else { return not_answered(&error) };
+        Failure::new(Exit::Failure, "cannot switch", fault.message, "`lineside stations` shows both members")
+    })?;
+    format.write(format!("{} is active\n", active.member.replace(char::is_control, " ")), &active)?;
+    Ok(Exit::Ok)
+}
+
 fn problems(list: &StationList) -> Vec<String> {
     let mut found = Vec::new();
     for station in list.stations.iter().cloned().map(Value::Object) {
@@ -176,6 +208,16 @@ fn listing(list: &StationList, problems: &[String]) -> String {
     for station in list.stations.iter().cloned().map(Value::Object) {
         let state = station["state"].as_str().unwrap_or("not running").to_owned();
         let [name, member, trigger] = ["name", "member", "trigger"].map(|key| cell(&station[key]));
+        let member = match &station["standby"] {
+            Value::Null => member,
+            standby if station["active"] == false => {
+                format!("{member}, {} (none active)", cell(&standby["member"]))
+            }
+            standby => {
+                let state = if standby["ready"] == true { "ready" } else { "not ready" };
+                format!("{member} (standby {}, {state})", cell(&standby["member"]))
+            }
+        };
         // "call" is only the default kind: a station that its camera triggers rejects calls.
         let trigger = if station["camera_triggers"] == true && trigger == "call" {
             "camera".to_owned()
@@ -280,6 +322,14 @@ mod tests {
             text.contains("not running") && text.contains("press: away\nhall does not respond"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_pair_is_listed_with_its_active_member_and_its_standby() {
+        let standby = json!({"member": "weld", "ready": true});
+        let station = json!({"name": "cell", "member": "press", "active": true, "standby": standby});
+        let list = serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap();
+        assert!(listing(&list, &[]).contains("press (standby weld, ready)"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use comfy_table::{CellAlignment, ContentArrangement, presets::NOTHING};
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, presets::NOTHING};
 
 /// Rows under a head. Never wrapped, so that `grep` and `awk` see one row per line.
 pub(crate) struct Table(comfy_table::Table);
@@ -21,6 +21,14 @@ impl Table {
             if let Some(column) = self.0.column_mut(index) {
                 column.set_cell_alignment(CellAlignment::Right);
             }
+        }
+        self
+    }
+
+    /// The table without this column.
+    pub(crate) fn hide(mut self, index: usize) -> Self {
+        if let Some(column) = self.0.column_mut(index) {
+            column.set_constraint(ColumnConstraint::Hidden);
         }
         self
     }
@@ -53,6 +61,13 @@ mod tests {
         table.row(["press".into(), "12".into()]);
         table.row(["weld".into(), String::new()]);
         assert_eq!(table.to_string(), "NODE   CALLS\npress     12\nweld       -\n");
+    }
+
+    #[test]
+    fn a_hidden_column_leaves_no_trace() {
+        let mut table = Table::new(["NODE", "ZONE", "CALLS"]).hide(1);
+        table.row(["press".into(), "hall".into(), "12".into()]);
+        assert_eq!(table.to_string(), "NODE   CALLS\npress  12\n");
     }
 
     #[test]

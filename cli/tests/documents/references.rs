@@ -209,6 +209,7 @@ fn all_metrics() -> String {
          [[brokers]]\nname = 'in'\nkind = 'folder'\nurl = '$HOME/in'\nmodel = 'add'\n\
          [[upstreams]]\nname = 'hq'\nurls = 'http://{nats_address}'\nprotocol = 'oip'\nrequests_per_day = 9\n\
          [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\nrecord = true\ncamera = 'http://{nats_address}'\n\
+         [[stations]]\nname = 'two'\nmember = 'press'\nstandby = 'weld'\nrecord = true\ncamera = 'http://{nats_address}'\n\
          [[routes]]\nmodel = 'add'\n[[routes.targets]]\nupstream = 'hq'\nwhen = ['full']"
     );
     shell.run(&format!("mkdir ~/in; echo \"{settings}\" > ~/all.toml"));
@@ -222,7 +223,7 @@ fn all_metrics() -> String {
     }
     shell.run(
         "curl -sf http://localhost:8080/metrics > ~/metrics
-         for late in backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up; do
+         for late in backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up station_active; do
              grep -q ^lineside_$late ~/metrics
          done
          cat ~/metrics",

@@ -12,8 +12,10 @@ use crate::{label, wording::duration};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Holdings {
-    /// The stations that run on it.
+    /// The stations that run on it, and have no standby.
     pub stations: Vec<String>,
+    /// The stations that it is the active member of, and whose standby is not ready.
+    pub unready_standbys: Vec<String>,
     /// Whether it keeps inspection records.
     pub records: bool,
     /// Whether it has jobs, or their results, that no other machine has.
@@ -146,10 +148,14 @@ fn only_roles(member: &MemberState, others: &[&MemberState]) -> Vec<Loss> {
 
 fn held(holdings: &Holdings, now: u64) -> Vec<Loss> {
     let station = |name: &String| {
-        let remedy = "a station does not fail over: to move it, push its table with another `member`";
+        let remedy = "give it a `standby`, or move it: push its table with another `member`";
         Loss { name: name.clone(), ..Loss::new(LossKind::Station, &format!("station {name}"), remedy) }
     };
     let mut losses: Vec<_> = holdings.stations.iter().map(station).collect();
+    losses.extend(holdings.unready_standbys.iter().map(|name| {
+        let what = format!("station {name}, whose standby is not ready");
+        Loss { name: name.clone(), ..Loss::new(LossKind::Station, &what, "`lineside stations` says why") }
+    }));
     if holdings.unreplicated_jobs {
         let remedy = "replicate them on three machines: `lineside jobs engine add NAME NAME NAME`";
         losses.push(Loss::new(LossKind::Jobs, "its unreplicated jobs", remedy));
@@ -235,6 +241,8 @@ mod tests {
         );
         let holdings = Holdings { secrets: true, backup_time: Some(3600), ..Holdings::default() };
         assert_eq!(named(Some(&holdings)), ["its secrets (last backup 3h ago)"]);
+        let holdings = Holdings { unready_standbys: vec!["eye".to_owned()], ..Holdings::default() };
+        assert_eq!(named(Some(&holdings)), ["station eye, whose standby is not ready"]);
         assert_eq!(named(None), [unknown().what]);
     }
 }

@@ -36,13 +36,16 @@ kinds! {
     MODBUS_SERVER = "modbus-server", ["listen", "allow"], ["base", "part_id_length", "part_id_byte_order", "timeout"];
     /// A PLC whose registers the station polls.
     MODBUS_CLIENT = "modbus-client", ["address"],
-        ["unit", "base", "read_from", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
+        ["unit", "base", "read_from", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back",
+            "standby_base", "standby_address"];
     /// A Logix controller whose array the station polls.
     ETHERNET_IP = "ethernet-ip", ["address", "tag"],
-        ["slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
+        ["slot", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back",
+            "standby_base", "standby_address"];
     /// A Siemens PLC whose data block the station polls.
     S7 = "s7", ["address", "db"],
-        ["rack", "slot", "connection", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back"];
+        ["rack", "slot", "connection", "base", "part_id_length", "part_id_byte_order", "poll", "timeout", "read_back",
+            "standby_base", "standby_address"];
 }
 
 impl TriggerKind {

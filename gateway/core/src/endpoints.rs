@@ -48,6 +48,7 @@ pub enum Endpoint {
     Jobs(JobAction),
     Stations,
     StationTrigger,
+    StationSwitch,
     StationImage,
     Commissioning(CommissioningAction),
     Login,

@@ -41,7 +41,7 @@ use crate::{
     feed,
     manage::ManageCall,
     services::Shard,
-    stations::{self, StationList, TriggerParams},
+    stations::{self, StationList, SwitchParams, TriggerParams},
 };
 use table::{Method, Row};
 
@@ -101,6 +101,7 @@ pub enum Work {
     CheckUpstreams(CheckParams),
     ListStations,
     TriggerStation(TriggerParams),
+    SwitchStation(SwitchParams),
     Manage(Box<ManageCall>),
     Commissioning(Box<commissioning::Call>),
     Records(Box<lineside_gateway_records::Call>),
@@ -275,6 +276,7 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
         }
         Method::StationsList => (RpcCall::Work(Work::ListStations), None),
         Method::StationsTrigger => (RpcCall::Work(Work::TriggerStation(params.read()?)), None),
+        Method::StationsSwitch => (RpcCall::Work(Work::SwitchStation(params.read()?)), None),
         Method::RequestsList => {
             let After { after } = params.read()?;
             (RpcCall::Query(Query::Requests(after)), None)
@@ -383,6 +385,7 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
         Work::TriggerStation(params) => {
             stations::trigger(shard, caller, params).await.map(RpcResult::Inspection)
         }
+        Work::SwitchStation(params) => stations::switch(shard, caller, params).await.map(RpcResult::Scoped),
     }
 }
 
@@ -399,6 +402,7 @@ impl Work {
             | Self::Invite(..)
             | Self::ListStations
             | Self::Records(_)
+            | Self::SwitchStation(_)
             | Self::TriggerStation(_) => shared.deadline(arrived, timeout),
         }
     }

@@ -1,4 +1,4 @@
-//! `stations.list` and `stations.trigger`, and their HTTP routes: who may see and trigger what.
+//! `stations.list`, `stations.trigger` and `stations.switch`, and their HTTP routes: who may see and do what.
 //!
 //! The member runs the stations and finds them in the cluster, behind [`StationBackend`]. A station's status and results
 //! are JSON that passes through.
@@ -18,14 +18,14 @@ use lineside_gateway_core::{
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::time::Instant;
 
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 19] = [
+const PUBLIC_FIELDS: [&str; 22] = [
     "name",
     "member",
     "model",
@@ -45,7 +45,13 @@ const PUBLIC_FIELDS: [&str; 19] = [
     "image_limits",
     "image_report",
     "missed_defects_unknown",
+    "active",
+    "standby",
+    "switches",
 ];
+
+/// How the warning of a standby that is not ready begins.
+pub const OF_STANDBY: &str = "its standby ";
 
 /// Replaces a message that may hold such an address.
 const REDACTED: &str = "details are shown only to API keys that may call cluster.members";
@@ -77,6 +83,16 @@ pub trait StationBackend: Send + Sync {
         in_scope: &'a (dyn Fn(&str) -> bool + Sync),
     ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>>;
 
+    /// Switches one to its other member, and returns the name of the active one. The wait is bounded.
+    fn switch<'a>(
+        &'a self,
+        params: SwitchParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<ActiveMember, Fault>>;
+
+    /// Whether a PLC that connects to the virtual IP should reach this machine. `None` if no station depends on that.
+    fn virtual_ip_check(&self) -> Option<Result<(), String>>;
+
     /// Adds the metrics of those that run in this process.
     fn register_metrics(&self, registry: &mut Registry);
 }
@@ -99,6 +115,26 @@ pub struct TriggerParams {
     pub part: Option<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipe: Option<u16>,
+}
+
+/// The params of `stations.switch`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct SwitchParams {
+    pub station: String,
+    /// The member that shall be active; by default the one that is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Confirms that its models and settings are the right ones, and that an absent member is disconnected.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The result of `stations.switch`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct ActiveMember {
+    pub station: String,
+    pub member: String,
 }
 
 /// Asks for a station's live image.
@@ -182,6 +218,56 @@ pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParam
         redact_result(&mut result);
     }
     Ok(result)
+}
+
+/// Switches a station for an operator.
+pub(crate) async fn switch(shard: &Shard, caller: &Caller, params: SwitchParams) -> Result<Value, Fault> {
+    // It decides by which settings parts are judged.
+    if params.force {
+        shard.shared.auth.may(caller, Permission::Stations, None)?;
+    }
+    let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
+    let outcome = stations.switch(params, &|model| caller.sees_model(model)).await;
+    outcome.map(|active| json!(active)).map_err(|mut fault| {
+        if fault.code == FaultCode::InvalidRequest && !sees_addresses(&shard.shared, caller) {
+            fault.message = without_details(&fault.message);
+        }
+        // A second one would switch back.
+        Fault { retryable: false, retry_after_ms: None, ..fault }
+    })
+}
+
+/// `POST /v1/stations/{station}/switch`.
+pub fn answer_switch<'a>(
+    shard: &'a Shard,
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        #[derive(Default, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        struct Body {
+            to: Option<String>,
+            force: bool,
+        }
+
+        let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
+        let (json, _room) = ctx.json().await?;
+        let body =
+            if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
+        let Body { to, force } = body.map_err(|error| {
+            Rejection::bad_request(format!(
+                "the body must be empty, or JSON such as {{\"to\":\"weld\"}}: {error}"
+            ))
+        })?;
+        let _permit = ctx.enter()?;
+        match switch(shard, ctx.caller, SwitchParams { station, to, force }).await {
+            Ok(active) => Ok(HttpResponse::json(StatusCode::OK, &active)),
+            Err(fault) if fault.code == FaultCode::InvalidRequest => {
+                Err(Rejection::new(StatusCode::CONFLICT, "SWITCH_REJECTED", fault.message))
+            }
+            Err(fault) => Err(rejection(fault)),
+        }
+    })
 }
 
 /// `GET /v1/stations`.
@@ -309,6 +395,18 @@ fn redact_station(row: &mut Map<String, Value>) {
     row.get_mut("last").into_iter().for_each(redact_result);
     let problems = row.get_mut("problems").and_then(Value::as_array_mut);
     problems.into_iter().flatten().for_each(|problem| *problem = REDACTED.into());
+    let Some(standby) = row.get_mut("standby") else { return };
+    let shorten = |text: &mut Value| *text = text.as_str().map(without_details).into();
+    standby.get_mut("reason").into_iter().for_each(shorten);
+    let switches = row.get_mut("switches").and_then(Value::as_array_mut).into_iter().flatten();
+    switches.filter_map(|switch| switch.get_mut("cause")).for_each(shorten);
+    let warnings = row.get_mut("warnings").and_then(Value::as_array_mut).into_iter().flatten();
+    warnings.filter(|text| text.as_str().is_some_and(|text| text.starts_with(OF_STANDBY))).for_each(shorten);
+}
+
+/// Texts about a standby quote a camera or a PLC only after their first colon.
+fn without_details(text: &str) -> String {
+    text.split_once(": ").map_or(text, |(summary, _)| summary).to_owned()
 }
 
 fn redact_result(result: &mut Value) {

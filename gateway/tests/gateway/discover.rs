@@ -51,6 +51,7 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("upstreams.check", json!({})),
         ("stations.list", json!({})),
         ("stations.trigger", json!({"station": "press", "part": 7})),
+        ("stations.switch", json!({"station": "press", "to": "weld"})),
         ("requests.list", json!({})),
         ("requests.get", json!({"id": PICTURE})),
         ("member.cordon", json!({"node": PRESS})),

@@ -243,7 +243,7 @@ async fn every_route_answers_as_the_document_says() {
         let needs_key = ["/v1/records", "/v1/cameras", "/v1/teaching"]
             .iter()
             .any(|path| operation.path.starts_with(path));
-        if needs_key || operation.path.ends_with("/image") {
+        if needs_key || operation.path.ends_with("/image") || operation.path.ends_with("/switch") {
             operation.key = format!("X-Api-Key: {login}\r\n");
         }
         operation.code = gate

@@ -294,7 +294,7 @@ const WITHOUT_MODEL_IN_BODY: &str = "
     GET /v1/stations /v1/records /v1/records/series /v1/records/csv /v1/records/{record}
     GET /v1/records/{record}/image /v1/stations/{station}/image
     POST /v1/login
-    POST /v1/stations/{station}/trigger
+    POST /v1/stations/{station}/trigger /v1/stations/{station}/switch
     POST /v1/cameras/test /v1/teaching/{station}/images
     GET /v1/teaching/{station}/images/{image}
     PUT /v1/teaching/backbone

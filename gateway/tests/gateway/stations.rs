@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::ApiKeyOrder;
 use lineside_gateway::stations::{
-    ImageHead, ImageParams, StationBackend, StationList, TriggerParams, unknown_station,
+    ActiveMember, ImageHead, ImageParams, StationBackend, StationList, SwitchParams, TriggerParams,
+    unknown_station,
 };
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
@@ -40,6 +41,9 @@ impl StationBackend for Press {
         let station = json!({
             "name": "press", "member": "edge", "model": "add", "running": true, "trigger": "call",
             "last": Self::result(None), "camera": {"source": ADDRESS}, "plc": {"address": ADDRESS}, "problems": [ADDRESS],
+            "standby": {"member": "weld", "ready": false, "reason": format!("it cannot inspect: {ADDRESS}")},
+            "warnings": [format!("its standby weld is not ready, since it cannot inspect: {ADDRESS}")],
+            "switches": [{"time_ms": 1, "from": "weld", "to": "edge", "cause": format!("weld could not inspect: {ADDRESS}")}],
         });
         Box::pin(
             async move { serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap() },
@@ -70,6 +74,25 @@ impl StationBackend for Press {
         let outcome =
             if station == "press" && in_scope("add") { Ok(image) } else { Err(unknown_station(&station)) };
         Box::pin(async { outcome })
+    }
+
+    fn switch<'a>(
+        &'a self,
+        SwitchParams { station, to, .. }: SwitchParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<ActiveMember, Fault>> {
+        let outcome = match to.as_deref() {
+            _ if station != "press" || !in_scope("add") => Err(unknown_station(&station)),
+            Some("edge") => {
+                Err(Fault::new(FaultCode::InvalidRequest, format!("it cannot inspect: {ADDRESS}")))
+            }
+            _ => Ok(ActiveMember { station, member: "weld".to_owned() }),
+        };
+        Box::pin(async { outcome })
+    }
+
+    fn virtual_ip_check(&self) -> Option<Result<(), String>> {
+        None
     }
 
     fn register_metrics(&self, _registry: &mut Registry) {}
@@ -109,6 +132,30 @@ async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses()
                 "{text}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn an_operator_switches_and_only_an_engineer_forces() {
+    let (gate, office) = (Gate::open(), Office::new());
+    let _press = Press::at(&gate);
+    for (number, (model, methods, body, status)) in [
+        ("*", "infer", "", 403),
+        ("echo", "member.cordon", "", 404),
+        ("add", "member.cordon", "", 200),
+        ("add", "member.cordon", r#"{"to":"edge"}"#, 409),
+        ("*", "member.cordon", r#"{"force":true}"#, 403),
+        ("*", "member.cordon stations.manage", r#"{"force":true}"#, 200),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (models, methods) = (vec![model.to_owned()], methods.split(' ').map(str::to_owned).collect());
+        let key = office.key(&ApiKeyOrder { models, methods, ..Office::order(&format!("key-{number}")) });
+        office.tell(&gate);
+        let headers = [("X-Api-Key", key.as_str())];
+        let reply = gate.caller().await.post_with("/v1/stations/press/switch", &headers, body).await;
+        assert_eq!((reply.status, reply.text().contains(ADDRESS)), (status, false), "{number}");
     }
 }
 

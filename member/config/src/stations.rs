@@ -1,6 +1,7 @@
 //! The settings of `[[stations]]`.
 
 pub mod draft;
+pub(crate) mod judging;
 mod trigger;
 
 use std::collections::BTreeMap;
@@ -33,7 +34,11 @@ impl Table for StationConfig {
         name: "a name of 1 to 48 letters, digits, '-', '_' or '.'", if |name| is_name(name);
         "Name in URLs, lists, logs and metrics. Use it only once in the cluster."
         member: "the name or full id of a member", if |name| is_name(name);
-        "The one member that runs the station. It needs a gateway. The model can run on any node."
+        "The member that runs the station. It needs a gateway. Without `standby`, the model can run on
+        any node."
+        standby: "the name or full id of another member, or \"none\"" as OrNone,
+            if |name| name.as_deref().is_none_or(is_name);
+        "The member that takes over when that one fails. Both run the station's models on their own node."
         model: "the name of a model" as ModelOrEmpty;
         "The model or pipeline that gives the verdict. Without it and `recipes`, the station needs
         `record = true`, collects images, and passes no part."

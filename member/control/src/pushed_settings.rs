@@ -68,8 +68,13 @@ impl SettingsRpc {
         Self { store, files: FileWorker::default(), changed: Arc::default(), reload, leave }
     }
 
-    /// Serves one call, if its caller may.
-    pub fn serve(&self, call: Incoming, local: &MemberState) -> Served {
+    /// Serves one call, if its caller may. `check` finds what keeps valid settings from being used in this cluster.
+    pub fn serve<F: Future<Output = Vec<String>> + Send + 'static>(
+        &self,
+        call: Incoming,
+        local: &MemberState,
+        check: impl FnOnce(Box<Config>, Option<SettingsRevision>) -> F + Send + 'static,
+    ) -> Served {
         let params = decode_part::<SettingsParams>(&call.params).and_then(|params| match params.step {
             // Revisions are signed, so any member may relay them.
             SettingsStep::List => Ok(params),
@@ -90,9 +95,21 @@ impl SettingsRpc {
         let own = self.clone();
         Served::Later(Box::pin(async move {
             let now = Instant::now();
-            match own.with_store(move |store| store.step(params, now)).await {
-                Ok(Ok(result)) => call.reply.answer(&result, None, PayloadBuilder::new()),
-                Ok(Err(reason)) => call.reply.fail(&Fault::new(FaultCode::InvalidRequest, reason), None),
+            let revision =
+                params.revision.clone().map(|header| SettingsRevision { header, text: String::new() });
+            let step = move |store: &mut SettingsStore| -> std::io::Result<_> {
+                let new =
+                    if params.step == SettingsStep::Check { store.preview(&params.text)? } else { None };
+                Ok((store.step(params, now)?, new))
+            };
+            match own.with_store(step).await {
+                Ok((Ok(mut result), new)) => {
+                    if let Some(new) = new.filter(|_| result.mistakes.is_empty()) {
+                        result.mistakes = check(new, revision).await;
+                    }
+                    call.reply.answer(&result, None, PayloadBuilder::new());
+                }
+                Ok((Err(reason), _)) => call.reply.fail(&Fault::new(FaultCode::InvalidRequest, reason), None),
                 Err(error) => {
                     let text = format!("the settings cannot be written here: {error}");
                     call.reply.fail(&Fault::new(FaultCode::Internal, text), None);

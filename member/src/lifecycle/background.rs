@@ -148,7 +148,8 @@ impl RunningMember {
     /// Runs the stations of this member, and lets its gateway find those of the others.
     pub(super) fn run_stations(&mut self) {
         let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
-        let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone());
+        let node = self.node.as_ref().map(Node::service);
+        let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone(), node);
         drop(self.service.stations.set(Arc::downgrade(&directory)));
         if let Some(services) = &self.services {
             services.set_stations(&directory);
@@ -158,8 +159,10 @@ impl RunningMember {
             self.background.spawn(Box::pin(commissioner.run()));
         }
         let gateway = self.service.gateway.get().cloned();
+        let own_node_gateway = self.service.own_node_gateway.get().cloned();
         let recorder = self.records.as_ref().map(|records| Arc::clone(&records.recorder));
-        let driver = Driver { directory, discovery: self.discovery.clone(), gateway, recorder };
+        let driver =
+            Driver { directory, discovery: self.discovery.clone(), gateway, own_node_gateway, recorder };
         let closing = self.closing.clone();
         // Waited for like the gateway, so that the PLCs hear of the end.
         self.gateway.spawn(async move {

@@ -1,11 +1,15 @@
 //! Ends a member: no new work, what runs is finished, the cluster hears a goodbye, sockets close.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use lineside_member_control::{
     cordon::DrainSignal,
     error::{FailureKind, MemberError},
 };
+use lineside_member_serving::stations::standby::switch::HANDOVER_TIMEOUT;
 use tokio::time::{sleep, timeout};
 
 use super::{running_member::RunningMember, signals::Signals};
@@ -63,7 +67,7 @@ pub(crate) async fn stop(
         }
     }
     let systemd = Arc::clone(&running.systemd);
-    let within = running.settings.borrow().member.drain_within + GOODBYE_WITHIN;
+    let within = running.settings.borrow().member.drain_within + HANDOVER_TIMEOUT + GOODBYE_WITHIN;
     // Only of an end for good, which a restart can still become: a service that says so is ended by systemd.
     let tell_end = async {
         order.ended().await;
@@ -93,6 +97,10 @@ pub(crate) async fn stop(
 /// A gateway finishes first: until then its own node works for it, while gossip already sends other gateways elsewhere.
 async fn leave(mut running: RunningMember) {
     let within = running.settings.borrow().member.drain_within;
+    // First, while the parts until the switch still find this member's node.
+    if let Some(stations) = running.service.stations.get().and_then(Weak::upgrade) {
+        stations.hand_over().await;
+    }
     if let Some(state) = running.local.change(|state| state.draining = true) {
         running.discovery.own(state);
     }

@@ -68,6 +68,14 @@ impl RepositoryVersion {
         is_pipeline.then(|| PipelineNeeds::read(&files.repository, &files.settings, schema)).transpose()
     }
 
+    /// The `copies` and `place` in the settings of a repository's version, if it can be read. Reads the disk.
+    #[must_use]
+    pub fn placement(repository: &Path, id: &VersionId, schema: TaskSchema) -> Option<(u16, String)> {
+        let mut scan = read(repository, &BTreeSet::new(), schema).ok()?;
+        scan.look_at(&id.name, [id.version]);
+        scan.version_files(id).map(|files| (files.copies, files.place))
+    }
+
     /// Changes when the size or time of one of its own files does. Reads the disk.
     #[must_use]
     pub fn stamp(&self) -> String {

@@ -180,6 +180,13 @@ impl Quality {
 }
 
 impl StationQuality {
+    /// Forgets the station's pace: a standby gets no parts, and is not silent for that.
+    pub fn stand_by(&self) {
+        if let Some(first) = self.entries.first() {
+            first.lock().silence = Default::default();
+        }
+    }
+
     /// Counts an inspection, whatever its result. One that found no model counts for the first.
     pub fn observe(&self, model: &str, part: Part, now: Instant) {
         let Some(first) = self.entries.first() else { return };

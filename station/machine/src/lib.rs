@@ -11,10 +11,12 @@
 mod machine;
 mod outcome;
 mod pairing;
+mod role;
 mod signals;
 #[cfg(test)]
 mod tests;
 
 pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Mode, Output, State, Timing};
 pub use outcome::{ErrorCode, Finding, Outcome};
+pub use role::{Condition, Fitness, Offer};
 pub use signals::{PART_ID_CHARS_MAX, Part, PlcSignals, StationSignals};

@@ -5,7 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{ErrorCode, Finding, Outcome, Part, PlcSignals, StationSignals, pairing::Pairing};
+use crate::{
+    Condition, ErrorCode, Finding, Fitness, Offer, Outcome, Part, PlcSignals, StationSignals,
+    pairing::Pairing, role::Role,
+};
 
 /// How often the heartbeat rises.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,10 +79,14 @@ pub enum Input {
         /// The reason.
         code: ErrorCode,
     },
+    /// With a standby, the member has checked itself. It does so again after it has become active.
+    Condition(Condition),
     /// [`Machine::next_wake`] has come.
     Wake,
     /// The station shuts down.
     Stop,
+    /// It shuts down for other settings, with their hash or 0. The PLC then takes no standby that has the old ones.
+    Retire(u32),
 }
 
 /// What the driver does next.
@@ -179,6 +186,8 @@ pub struct Machine {
     heartbeat: u16,
     next_heartbeat: Instant,
     has_second_writer: bool,
+    /// Only with a standby.
+    role: Option<Role>,
     stopped: bool,
     outputs: Vec<Output>,
 }
@@ -205,9 +214,15 @@ impl Machine {
             heartbeat: 0,
             next_heartbeat: now + HEARTBEAT_INTERVAL,
             has_second_writer: false,
+            role: None,
             stopped: false,
             outputs: Vec::new(),
         }
+    }
+
+    /// The same as one of two members. It is not active yet.
+    pub fn with_standby(self, condition: Condition) -> Self {
+        Self { role: Some(Role::new(condition)), ..self }
     }
 
     /// Applies an input, and returns what to do, in order.
@@ -227,6 +242,7 @@ impl Machine {
                 }
             }
             Input::Undelivered => self.withdraw(ErrorCode::Deadline),
+            Input::Trigger if !self.takes_parts() => {}
             Input::Trigger if self.running.is_some() => {
                 self.counts.missed += 1;
                 self.miss_image(now);
@@ -251,11 +267,25 @@ impl Machine {
                 }
             }
             Input::Wake => {}
-            Input::Stop => {
-                self.fail(ErrorCode::Stopped, now);
-                self.withdraw(ErrorCode::Stopped);
-                self.stopped = true;
+            Input::Condition(condition) => {
+                if let Some(role) = &mut self.role {
+                    role.condition = condition;
+                }
             }
+            Input::Stop => self.stop(now),
+            Input::Retire(next) => {
+                if let Some(Role { condition, .. }) = &mut self.role {
+                    condition.hash = if next == 0 { (!condition.hash).max(1) } else { next };
+                }
+                self.stop(now);
+            }
+        }
+        let (is_running, trigger, deadline) =
+            (self.running.is_some(), self.plc.trigger, self.timing.deadline);
+        if let Some(role) = &mut self.role
+            && let Some(is_active) = role.follow_permission(is_running, trigger, deadline, now)
+        {
+            self.set_active(is_active, now);
         }
         std::mem::take(&mut self.outputs)
     }
@@ -276,6 +306,16 @@ impl Machine {
         }
     }
 
+    /// Whether it is the active member, as that of a station without a standby always is.
+    pub fn is_active(&self) -> bool {
+        self.role.is_none_or(|role| role.is_active)
+    }
+
+    /// Whether it is active, and neither taking over nor handing over.
+    pub fn takes_parts(&self) -> bool {
+        self.role.is_none_or(|role| role.takes_parts())
+    }
+
     /// What the PLC has set, as far as it counts.
     pub fn plc_signals(&self) -> PlcSignals {
         self.plc
@@ -286,16 +326,21 @@ impl Machine {
         let plc_is_idle = self.plc.trigger == Some(false) && !self.plc.acknowledge;
         let is_complete = self.timing.mode == Mode::Trigger || self.result.is_none() && plc_is_idle;
         let part = self.result.and_then(|result| result.part).unwrap_or_default();
+        let may_offer = !self.stopped && !self.has_second_writer;
+        // A PLC that is connected to the wrong server has to notice.
+        let is_silent = self.role.is_some_and(|role| !role.is_active && role.condition.permission.is_some());
         StationSignals {
-            ready: self.state() == State::Idle && is_complete,
+            ready: self.state() == State::Idle && is_complete && self.takes_parts(),
             busy: self.running.is_some(),
             result: self.result.map(|result| result.outcome),
             part: part.number,
             recipe: part.recipe,
             score: self.result.and_then(|result| result.score),
             deadline: self.result.map(|result| result.triggered + self.timing.deadline),
-            heartbeat: self.heartbeat,
+            heartbeat: if is_silent { 0 } else { self.heartbeat },
             counts: self.counts,
+            offer: self.role.filter(|_| may_offer).map_or(Offer::Unable, |role| role.offer()),
+            hash: self.role.map_or(0, |role| role.condition.hash),
         }
     }
 
@@ -312,10 +357,20 @@ impl Machine {
                 now,
             );
         }
+        if self.role.is_some_and(|role| role.has_expired(now)) {
+            self.set_active(false, now);
+        }
     }
 
     fn read_signals(&mut self, signals: PlcSignals, now: Instant) {
         let before = std::mem::replace(&mut self.plc, signals);
+        if let (Some(role), Some(selected)) = (&mut self.role, signals.selected) {
+            role.selected_at = Some(now);
+            self.set_active(selected, now);
+        }
+        if !self.is_active() {
+            return;
+        }
         if signals.acknowledge && !before.acknowledge {
             self.result = None;
         }
@@ -363,6 +418,27 @@ impl Machine {
         self.has_second_writer = false;
         self.fail(ErrorCode::PlcLost, now);
         self.withdraw(ErrorCode::PlcLost);
+    }
+
+    fn stop(&mut self, now: Instant) {
+        self.fail(ErrorCode::Stopped, now);
+        self.withdraw(ErrorCode::Stopped);
+        self.stopped = true;
+    }
+
+    fn set_active(&mut self, is_active: bool, now: Instant) {
+        let Some(role) = self.role.as_mut().filter(|role| role.is_active != is_active) else { return };
+        role.is_active = is_active;
+        if is_active {
+            // A standby has only checked its camera, and may not have it yet.
+            if role.condition.fitness == Fitness::Able {
+                role.condition.fitness = Fitness::Starting;
+            }
+        } else {
+            self.fail(ErrorCode::Switched, now);
+            // Nobody would acknowledge it.
+            self.result = None;
+        }
     }
 
     /// Replaces a verdict that the PLC may not have got: it would arrive late.

@@ -94,11 +94,13 @@ pub enum ErrorCode {
     NoModel = 19,
     /// Another station writes the same registers of the PLC.
     SecondWriter = 20,
+    /// The member ceased to be the active one during the inspection.
+    Switched = 21,
 }
 
 impl ErrorCode {
     /// Every code, in the order of the numbers.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::CameraDown,
         Self::NoImage,
         Self::FrozenImage,
@@ -119,6 +121,7 @@ impl ErrorCode {
         Self::UnknownRecipe,
         Self::NoModel,
         Self::SecondWriter,
+        Self::Switched,
     ];
 
     /// The value that a PLC reads.
@@ -162,6 +165,7 @@ impl ErrorCode {
             Self::UnknownRecipe => ("unknown_recipe", "the trigger names none of the station's `recipes`"),
             Self::NoModel => ("no_model", "the station has no model yet, and only records the image"),
             Self::SecondWriter => ("second_writer", "another station writes the same registers of the PLC"),
+            Self::Switched => ("switched", "the station switched to its other member during the inspection"),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::{Counts, Outcome};
+use crate::{Counts, Offer, Outcome};
 
 /// Most characters of a part's identifier.
 pub const PART_ID_CHARS_MAX: usize = 32;
@@ -44,6 +44,8 @@ pub struct PlcSignals {
     pub acknowledge: bool,
     /// Read at the trigger's edge, or when the camera triggers.
     pub part: Part,
+    /// Whether this member is the active one. `None` unless the PLC chooses between two.
+    pub selected: Option<bool>,
 }
 
 /// What the station sets. The default passes no part.
@@ -67,4 +69,8 @@ pub struct StationSignals {
     pub heartbeat: u16,
     /// Counts since the start.
     pub counts: Counts,
+    /// With a standby, whether this member can inspect.
+    pub offer: Offer,
+    /// With a standby, the hash of this member's models and settings.
+    pub hash: u32,
 }

@@ -1,5 +1,6 @@
 mod camera_trigger;
 mod per_part;
+mod standby;
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,12 @@ impl TestStation {
     }
 
     fn plc(&mut self, trigger: bool, acknowledge: bool, part: u16) -> Vec<Output> {
-        self.handle(Input::Signals(PlcSignals { trigger: Some(trigger), acknowledge, part: numbered(part) }))
+        self.handle(Input::Signals(PlcSignals {
+            trigger: Some(trigger),
+            acknowledge,
+            part: numbered(part),
+            selected: None,
+        }))
     }
 
     fn trigger(&mut self, part: u16) -> Vec<Output> {
@@ -271,6 +277,7 @@ fn event() -> impl Strategy<Value = Event> {
         trigger: Some(trigger),
         acknowledge,
         part: Part { recipe: !part, ..numbered(part) },
+        selected: None,
     });
     prop_oneof![
         5 => signals.prop_map(|signals| Event::Other(Input::Signals(signals))),

@@ -39,6 +39,8 @@ fn speaking(protocol: Protocol, address: &str, base: u16, id_length: u8) -> Stat
         poll: MILLISECOND,
         timeout: MINUTE,
         read_back: true,
+        standby_base: None,
+        standby_address: None,
     }))
 }
 
@@ -95,6 +97,71 @@ fn mistakes_are_rejected_by_key() {
     ] {
         assert_eq!(invalid.validate().unwrap_err().key, key);
     }
+}
+
+fn paired(station: StationConfig) -> StationConfig {
+    StationConfig { standby: Some("weld".to_owned()), ..station }
+}
+
+fn with_standby_at(address: Option<&str>, base: Option<u16>) -> StationConfig {
+    let mut station = client("plc:502", 100);
+    if let TriggerConfig::PlcClient(client) = &mut station.trigger {
+        (client.standby_address, client.standby_base) = (address.map(str::to_owned), base);
+    }
+    station
+}
+
+#[test]
+fn what_cannot_fail_over_has_no_standby() {
+    let call = || paired(station(TriggerConfig::Call {}));
+    let with_camera = |url: &str, mode: CameraMode| {
+        let trigger = (mode != CameraMode::Continuous).then(|| "Line1".to_owned());
+        let camera = CameraConfig { url: Some(url.to_owned()), mode, trigger, ..CameraConfig::default() };
+        StationConfig { camera, camera_delay: Duration::ZERO, ..call() }
+    };
+    for valid in [
+        call(),
+        with_camera("genicam://7", CameraMode::Continuous),
+        paired(server("0.0.0.0:502", &["10.0.0.9"])),
+        paired(with_standby_at(Some("plc:503"), Some(78))),
+    ] {
+        assert_eq!(valid.validate(), Ok(()));
+    }
+    for (invalid, key) in [
+        (StationConfig { member: "weld".to_owned(), ..call() }, "standby"),
+        (paired(station(TriggerConfig::Timer { interval: MINUTE })), "standby"),
+        (paired(server("10.0.0.5:502", &["10.0.0.9"])), "standby"),
+        (with_camera("genicam://7", CameraMode::PerPart), "standby"),
+        (with_camera("genicam://7", CameraMode::Trigger), "standby"),
+        (with_camera("/dev/video0", CameraMode::Continuous), "camera"),
+        (with_standby_at(None, Some(0)), "trigger.standby_base"),
+        (with_standby_at(Some("plc:503"), None), "trigger.standby_address"),
+        (paired(with_standby_at(Some("plc:503"), Some(79))), "trigger.standby_base"),
+        (paired(with_standby_at(Some("plc"), None)), "trigger.standby_address"),
+        (paired(client("plc:502", 65_514)), "trigger.standby_base"),
+    ] {
+        assert_eq!(invalid.validate().unwrap_err().key, key);
+    }
+}
+
+#[test]
+fn standby_has_its_own_block_and_port() {
+    let pair = paired(with_standby_at(Some("plc:503"), None));
+    let standby = pair.for_standby().unwrap();
+    assert_eq!(standby.members().collect::<Vec<_>>(), ["weld", "edge"]);
+    let places: Vec<_> = standby.blocks().into_iter().map(|block| (block.memory, block.base)).collect();
+    assert_eq!(places, [("plc:503 unit 1".to_owned(), 140), ("plc:502 unit 1".to_owned(), 100)]);
+
+    let other = |station: StationConfig| StationConfig {
+        name: "other".to_owned(),
+        member: "weld".to_owned(),
+        ..station
+    };
+    assert_eq!(pair.conflict(&other(client("plc:503", 161))).unwrap().key, "trigger.standby_base");
+    assert_eq!(other(client("plc:503", 161)).conflict(&pair).unwrap().key, "trigger.base");
+    assert_eq!(pair.conflict(&other(client("plc:503", 162))), None);
+    let everywhere = || server("0.0.0.0:502", &[]);
+    assert_eq!(paired(everywhere()).conflict(&other(everywhere())).unwrap().key, "trigger.listen");
 }
 
 #[test]

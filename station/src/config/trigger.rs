@@ -66,6 +66,10 @@ pub struct PlcClientConfig {
     pub timeout: Duration,
     /// Whether the station reads its own words, to check that they are its alone.
     pub read_back: bool,
+    /// The index of the first word of the standby's map; `None` is 40 more than `base`.
+    pub standby_base: Option<u16>,
+    /// Where the standby connects; `None` is `address`.
+    pub standby_address: Option<String>,
 }
 
 /// Where a client's map lies, in a form that members can compare.

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     config::{PlcClientConfig, Protocol, RegisterTable, S7Connection},
     driver,
-    registers::{READY, RegisterMap, StationWords, Write},
+    registers::{self, OFFER, READY, RegisterMap, StationWords, Write},
 };
 
 /// The pause before the next connection.
@@ -108,6 +108,8 @@ async fn dial(config: &PlcClientConfig) -> Result<TcpStream, PlcError> {
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .map_err(|error| PlcError::Connect(error.to_string()))?;
     stream.set_nodelay(true)?;
+    // After an ordinary close the kernel retransmits for minutes, and an OK could arrive when another part is open.
+    stream.set_zero_linger()?;
     Ok(stream)
 }
 
@@ -133,6 +135,8 @@ async fn exchange<W: Words>(
             (read, own) = plc.read().await?;
         }
         trigger = read.trigger;
+        // After a pause of this process, the response may be older than a switch.
+        read.selected = read.selected.filter(|_| started.elapsed() < QUIET);
         // The triggers in another station's block are not this one's parts.
         let is_running = if finding.may_write() {
             link.apply(Input::Signals(read)).await.is_some()
@@ -167,6 +171,9 @@ async fn exchange<W: Words>(
         if before.may_write() && finding.may_write() {
             written = Some(plc.deliver(written, is_overwritten, guard, link).await?);
         } else if finding.may_write() && is_running {
+            if plc.map.has_standby && !guard.lacks_echo() {
+                plc.check_offer().await?;
+            }
             // The first write is the response to the PLC's signals, which the station has not had yet.
             continue;
         }
@@ -280,6 +287,12 @@ impl<W: Words> Plc<'_, W> {
         let words =
             within(self.config.timeout, self.words.read_back(self.config.base + READY, count)).await?;
         Ok(words.first_chunk().copied())
+    }
+
+    /// Fails if the words that only a station with a standby writes hold something else. The guard does not read them.
+    async fn check_offer(&mut self) -> Result<(), PlcError> {
+        let words = within(self.config.timeout, self.words.read_back(self.config.base + OFFER, 4)).await?;
+        if registers::is_plausible_offer(&words) { Ok(()) } else { Err(PlcError::ForeignData(words)) }
     }
 
     /// Brings the PLC's words from `written` to the station's signals, and returns those.

@@ -210,11 +210,19 @@ impl Guard {
 
     /// The signals as the PLC may get them, after it has got those that were `written`.
     pub(super) fn filter(&self, signals: StationSignals, written: Option<&StationSignals>) -> StationSignals {
-        let (heartbeat, counts) = (signals.heartbeat.wrapping_add(self.heartbeat_offset), signals.counts);
+        let heartbeat = signals.heartbeat.wrapping_add(self.heartbeat_offset);
+        let StationSignals { counts, offer, hash, .. } = signals;
         let is_new_ok = signals.result == Some(Outcome::Ok)
             && written.is_none_or(|written| written.deadline != signals.deadline);
         if is_new_ok && self.finding() == Finding::Suspect {
-            return StationSignals { busy: true, heartbeat, counts, ..StationSignals::default() };
+            return StationSignals {
+                busy: true,
+                heartbeat,
+                counts,
+                offer,
+                hash,
+                ..StationSignals::default()
+            };
         }
         StationSignals { heartbeat, ..signals }
     }
@@ -260,7 +268,7 @@ impl Guard {
             .filter(|foreign| !self.lacks_echo() || !self.reads_elsewhere && foreign.is_running())
     }
 
-    fn lacks_echo(&self) -> bool {
+    pub(super) fn lacks_echo(&self) -> bool {
         !self.has_echo && (self.reads_elsewhere || ECHO_WITHIN <= self.writing_time)
     }
 }

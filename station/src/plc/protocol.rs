@@ -40,6 +40,12 @@ pub(super) enum PlcError {
         "is busy ({0}); raise `trigger.poll`, or give the PLC fewer clients or more time for communication"
     )]
     Busy(String),
+    /// With the words.
+    #[error(
+        "holds other data in this station's registers, so nothing is written: offsets 5 to 8, which a station with a \
+         standby needs, are {0:?}. Set them to 0, or correct `trigger.base` or `trigger.standby_base`"
+    )]
+    ForeignData(Vec<u16>),
     #[error("sent a response that does not match the request")]
     Mismatch,
 }

@@ -39,6 +39,14 @@ pub(crate) struct Inference {
 
 impl TestStation {
     pub(crate) async fn start(trigger: TriggerConfig, deadline: Duration) -> Self {
+        Self::start_with(trigger, deadline, None).await
+    }
+
+    pub(crate) async fn start_with(
+        trigger: TriggerConfig,
+        deadline: Duration,
+        standby: Option<&str>,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = Some(format!("http://{}/", listener.local_addr().unwrap()));
         let mut camera = JoinSet::new();
@@ -46,6 +54,7 @@ impl TestStation {
         let config = StationConfig {
             name: "press".to_owned(),
             member: "edge".to_owned(),
+            standby: standby.map(str::to_owned),
             model: "seals".to_owned(),
             camera: CameraConfig { url, timeout: PATIENCE, ..CameraConfig::default() },
             trigger,

@@ -10,6 +10,7 @@ mod one_writer;
 #[expect(dead_code, reason = "the seeds are never written anew")]
 #[path = "../../../tests/fuzz/src/stable.rs"]
 mod stable;
+mod standby;
 #[expect(unreachable_pub, reason = "the fuzzer's crate exports them")]
 #[path = "../../../tests/fuzz/src/station.rs"]
 mod targets;

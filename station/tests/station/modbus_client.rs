@@ -58,6 +58,8 @@ async fn start_with(protocol: Protocol, deadline: Duration, timeout: Duration) -
         poll: Duration::from_millis(2),
         timeout,
         read_back: true,
+        standby_base: None,
+        standby_address: None,
     };
     let test = TestStation::start(TriggerConfig::PlcClient(client), deadline).await;
     let stream = listener.accept().await.unwrap().0;
@@ -235,7 +237,9 @@ async fn trigger_that_is_high_after_a_reconnection_is_no_edge() {
 #[tokio::test]
 async fn timeout_closes_the_connection() {
     let (test, mut plc) = start(LIMIT, Duration::from_millis(50)).await;
-    timeout(PATIENCE, plc.stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    // A reset, which also discards what the station has not yet got through.
+    let end = timeout(PATIENCE, plc.stream.read_to_end(&mut Vec::new())).await.unwrap();
+    assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     test.until(|status| status.problems.iter().any(|problem| problem.contains("within 50ms"))).await;
 }
 

@@ -54,6 +54,8 @@ async fn start(protocol: Protocol, words: [u16; 22]) -> (TestStation, Plc) {
         poll: Duration::from_millis(10),
         timeout: LIMIT,
         read_back: true,
+        standby_base: None,
+        standby_address: None,
     };
     let memory = Arc::new(Mutex::new(Memory { words, ..Memory::default() }));
     let (served, mut server) = (Arc::clone(&memory), JoinSet::new());

@@ -383,7 +383,7 @@ async fn check_blocks(
         |member: &str| members.iter().any(|row| row.name == member || row.node.to_string() == member);
     let loaded = load_file(Path::new("pushed.toml"), text.as_bytes());
     let mut pushed = loaded.map(|loaded| loaded.config.stations).unwrap_or_default();
-    pushed.retain(|station| station.trigger.block().is_some() && is_meant(&station.member));
+    pushed.retain(|station| station.trigger.block().is_some() && station.members().any(is_meant));
     if pushed.is_empty() || members.len() == rows.len() {
         return Ok(());
     }
@@ -407,7 +407,7 @@ fn overlap(station: &StationConfig, row: &Map<String, Value>) -> Option<String> 
     let block = Block::deserialize(row.get("plc")?.get("block")?).ok()?;
     // As JSON, so that another machine's text cannot control the terminal.
     let (name, member) = (row.get("name")?, row.get("member")?);
-    let overlaps = station.trigger.block()?.overlaps(&block);
+    let overlaps = station.blocks().iter().any(|own| own.overlaps(&block));
     overlaps.then(|| format!("station {} overlaps station {name} on {member} in the same PLC", station.name))
 }
 

@@ -50,6 +50,7 @@ const fn remedy(code: ErrorCode) -> &'static str {
         }
         ErrorCode::NoModel => "teach or choose a model on the station's page, or set `model`",
         ErrorCode::SecondWriter => "stop one of the two stations, or give it registers of its own",
+        ErrorCode::Switched => "inspect the part again; `lineside stations` shows the cause of the switch",
     }
 }
 

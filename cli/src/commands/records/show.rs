@@ -1,6 +1,6 @@
 //! Records as text, and `lineside records show`.
 
-use std::{fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
+use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
 
 use clap::Args;
 use lineside_records::{NoImage, Record, RecordId};
@@ -52,8 +52,28 @@ impl ShowArgs {
 }
 
 pub(super) fn table(records: &[Record]) -> Table {
-    let head = ["TIME", "STATION", "PART", "MODEL", "VERDICT", "LABEL", "SCORE", "CORRECTED", "IMAGE", "ID"];
+    let head = [
+        "TIME",
+        "STATION",
+        "PART",
+        "MODEL",
+        "VERDICT",
+        "LABEL",
+        "SCORE",
+        "CORRECTED",
+        "IMAGE",
+        "ID",
+        "MEMBER",
+    ];
     let mut table = Table::new(head).right([6]);
+    // Only a station that has switched has records of two members.
+    let mut members = BTreeMap::new();
+    let has_switched = records.iter().any(|Record { station, member, .. }| {
+        station.is_some() && *members.entry(station).or_insert(member) != member
+    });
+    if !has_switched {
+        table = table.hide(head.len() - 1);
+    }
     for record in records {
         let label = record.labels.first().map(|found| &found.label);
         table.row([
@@ -67,6 +87,7 @@ pub(super) fn table(records: &[Record]) -> Table {
             correction(record).unwrap_or_default(),
             if record.image.is_some() { "yes" } else { "no" }.to_owned(),
             record.id.to_string(),
+            record.member.clone(),
         ]);
     }
     table

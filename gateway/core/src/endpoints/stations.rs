@@ -35,6 +35,22 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .may_take(&[(JSON, "Trigger")])
     .gives(&[(JSON, "Inspection")])
     .refuses(&[404, 409, 502, 503]),
+    Operation::post(
+        Endpoint::StationSwitch,
+        "station_switch",
+        "Stations",
+        "switchStation",
+        &["/v1/stations/{station}/switch"],
+    )
+    .says(
+        "Switch to the standby",
+        "Hands over between two parts, and returns when the other member is active. `force` also needs \
+         `stations.manage`.",
+    )
+    .needs(Permission::Cordon)
+    .may_take(&[(JSON, "Switch")])
+    .gives(&[(JSON, "ActiveMember")])
+    .refuses(&[404, 409, 503]),
     Operation::get(Endpoint::StationImage, "station_image", "Stations", "getStationImage", &["/v1/stations/{station}/image"])
         .says(
             "Get the live image",

@@ -186,9 +186,14 @@ impl Shared {
         checks
     }
 
-    /// The checks that decide whether this machine may hold the virtual IP.
-    pub fn virtual_ip_checks(&self, cluster: &dyn Cluster) -> Vec<Check> {
+    /// The checks that decide whether this machine may hold the virtual IP. `stations` is that of the stations behind it.
+    pub fn virtual_ip_checks(
+        &self,
+        cluster: &dyn Cluster,
+        stations: Option<Result<(), String>>,
+    ) -> Vec<Check> {
         let mut checks = vec![self.virtual_ip.check(self.config().virtual_ip.is_some())];
+        checks.extend(stations.map(|outcome| Check::new("stations", outcome)));
         // A gateway that leaves is not ready, but keeps the address until its connections have ended.
         if !self.is_leaving() {
             let open = self.auth.is_open().map_err(|fault| fault.message);

@@ -26,7 +26,10 @@ pub fn station_schemas() -> Value {
             "required": ["name", "member", "model", "running", "trigger", "problems"],
             "properties": {
                 "name": of("string", "The station's name."),
-                "member": of("string", "The member that runs it."),
+                "member": of("string", "The member that runs it. With a standby, the active one."),
+                "active": of("boolean", "With a standby: false while neither member is active."),
+                "standby": of("object", "With a standby: the other `member`, whether it is `ready`, and else the `reason`."),
+                "switches": of("array", "With a standby: the last 20 switches, each with time_ms, from, to and cause."),
                 "model": of("string", "Its model or pipeline, or that of its first recipe. Empty if it has none."),
                 "region": or_null("array", "What the model gets of an image: left, top, right and bottom."),
                 "recipes": of("object", "The model or pipeline of each recipe, by its number."),
@@ -47,6 +50,14 @@ pub fn station_schemas() -> Value {
                 "image_limits": or_null("object", "The limits of the image check of the last part's model."),
                 "image_report": or_null("object", "What that check measured of the last part."),
                 "missed_defects_unknown": of("boolean", "Whether one of its models was taught without bad images."),
+            },
+        },
+        "ActiveMember": {
+            "type": "object",
+            "required": ["station", "member"],
+            "properties": {
+                "station": of("string", "The station's name."),
+                "member": of("string", "The member that is active now."),
             },
         },
         "Inspection": {

@@ -50,6 +50,8 @@ pub enum Method {
     UpstreamsCheck,
     StationsList,
     StationsTrigger,
+    /// Over QUIC the member itself serves it.
+    StationsSwitch,
     RequestsList,
     RequestsGet,
     /// Over QUIC the member itself takes orders, from administrators.
@@ -353,6 +355,25 @@ const TABLE: &[Row] = &[
         "Inspection",
         "Has a station inspect a part, and returns the result. It is never retried.",
     ),
+    Row {
+        wires: JSON,
+        ..row(
+            Method::StationsSwitch,
+            roles::STATIONS_SWITCH,
+            Some(Permission::Cordon),
+            &[
+                needed("station", "Text", "The station's name."),
+                optional("to", "Text", "The member that shall be active; default: the standby."),
+                optional(
+                    "force",
+                    "Flag",
+                    "Confirms its models and settings, and that an absent member is disconnected. Needs stations.manage.",
+                ),
+            ],
+            "ActiveMember",
+            "Makes a station's standby the active member, between two parts.",
+        )
+    },
     Row {
         wires: JSON,
         ..row(

@@ -14,6 +14,18 @@ pub(super) fn schemas() -> Value {
         "examples": [{"part": "4711"}],
     });
     let text = |about: &str| json!({"type": "string", "description": about});
+    all["Switch"] = json!({
+        "type": "object",
+        "properties": {
+            "to": text("The member that shall be active; default: the standby."),
+            "force": {
+                "type": "boolean",
+                "description": "Confirms its models and settings, and that an absent member is disconnected.",
+            },
+        },
+        "additionalProperties": false,
+        "examples": [{"to": "weld"}],
+    });
     all["StationChange"] = json!({
         "type": "object",
         "required": ["settings"],

@@ -1,7 +1,7 @@
 //! Turns an engineer's settings for one station into the text of a push, if they are within that right. Pure.
 //!
 //! An engineer names no file. The files for a camera's password and certificate are named here, after the station and
-//! the camera's address, and are kept only while that address and the member stay.
+//! the camera's address, and are kept only while that address stays and no member is new.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ const PASSWORD_KEY: &str = "camera_password_file";
 const CERTIFICATE_KEY: &str = "camera_ca_file";
 
 /// The keys that a table begins with.
-const FIRST_KEYS: [&str; 4] = ["name", "member", "model", "kind"];
+const FIRST_KEYS: [&str; 5] = ["name", "member", "standby", "model", "kind"];
 
 /// How the files that are named here begin.
 const FILE_PREFIX: &str = "camera-";
@@ -61,6 +61,12 @@ pub fn pushed<'a>(revisions: &'a [SettingsRevision], name: &str) -> Option<(&'a 
 /// The files of a pushed table's password and certificate.
 pub fn files(keys: &Keys) -> [Option<String>; 2] {
     [PASSWORD_KEY, CERTIFICATE_KEY].map(|key| Some(keys.get(key)?.as_str()?.to_owned()))
+}
+
+/// The member of a pushed table, and its standby.
+pub fn members(keys: &Keys) -> impl Iterator<Item = &str> {
+    let name = |key: &str| keys.get(key).and_then(Value::as_str);
+    name("member").into_iter().chain(name("standby").filter(|standby| *standby != "none"))
 }
 
 /// What an engineer sees of a pushed table.
@@ -113,8 +119,14 @@ impl Draft {
                     .to_owned(),
             );
         }
-        let is_same = |old: &&Keys| ["camera", "member"].iter().all(|key| old.get(*key) == keys.get(*key));
-        let [old_password, old_certificate] = previous.filter(is_same).map(files).unwrap_or_default();
+        let previous = previous.filter(|old| old.get("camera") == keys.get("camera"));
+        let newcomer =
+            previous.and_then(|old| members(&keys).find(|new| members(old).all(|old| old != *new)));
+        let [old_password, old_certificate] = previous.map(files).unwrap_or_default();
+        if let (Some(member), Some(_), FileChange::Keep) = (newcomer, &old_certificate, certificate) {
+            return Err(format!("{member} lacks the camera's certificate: enter it again, or remove it"));
+        }
+        let old_password = old_password.filter(|_| newcomer.is_none());
         let file = |change, old, extension| match change {
             FileChange::Keep => old,
             FileChange::Replace => {
@@ -130,7 +142,7 @@ impl Draft {
         if has_user != files[0].is_some() {
             return Err(
                 "a login needs both camera_user and the password; a stored password is dropped when the \
-                        camera's address or the member changes"
+                        camera's address or a member changes"
                     .to_owned(),
             );
         }
@@ -259,6 +271,7 @@ mod tests {
         for moved in [
             json!({"camera_user": "u", "camera": "http://10.0.0.8/a.jpg"}),
             json!({"camera_user": "u", "member": "weld"}),
+            json!({"camera_user": "u", "standby": "weld"}),
         ] {
             assert!(draft(&moved, Some(&old), Keep).unwrap_err().contains("stored password is dropped"));
         }

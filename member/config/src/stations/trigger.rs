@@ -37,6 +37,8 @@ pub(crate) struct TriggerTable {
     poll: Duration,
     timeout: Duration,
     read_back: bool,
+    standby_base: Option<u16>,
+    standby_address: Option<String>,
 }
 
 impl Table for TriggerTable {
@@ -86,6 +88,11 @@ impl Table for TriggerTable {
         read_back: "true or false";
         "Clients: read the station's own registers, so that it overwrites no other data and notices a second
         writer. Turn it off only for a PLC that returns other memory there."
+        standby_base: "a register address, or \"auto\"";
+        "Clients with a `standby`: that member's first register. \"auto\" is 40 more than `base`."
+        standby_address: "a host with a port, or \"auto\"";
+        "Clients with a `standby`: where that member connects, for a PLC that takes one connection on each
+        port. \"auto\" is `address`."
     };
 
     fn blank() -> Self {
@@ -108,6 +115,8 @@ impl Table for TriggerTable {
             poll: Duration::from_millis(10),
             timeout: Duration::from_secs(1),
             read_back: true,
+            standby_base: None,
+            standby_address: None,
         }
     }
 
@@ -162,6 +171,8 @@ impl From<TriggerTable> for TriggerConfig {
             poll,
             timeout,
             read_back,
+            standby_base,
+            standby_address,
             ..
         } = table;
         // The order in which each family keeps the two bytes of a word, and so copies a text into words.
@@ -189,6 +200,8 @@ impl From<TriggerTable> for TriggerConfig {
                 poll,
                 timeout,
                 read_back,
+                standby_base,
+                standby_address,
             }),
             (None, None, None) => Self::Call {},
         }
@@ -216,9 +229,20 @@ impl From<TriggerConfig> for TriggerTable {
                 poll,
                 timeout,
                 read_back,
+                standby_base,
+                standby_address,
                 ..
             }) => {
-                let client = Self { address: Some(address), base, poll, timeout, read_back, ..blank };
+                let client = Self {
+                    address: Some(address),
+                    base,
+                    poll,
+                    timeout,
+                    read_back,
+                    standby_base,
+                    standby_address,
+                    ..blank
+                };
                 match protocol {
                     Protocol::Modbus { unit, read_from } => Self { unit, read_from, ..client },
                     Protocol::EtherNetIp { tag, slot } => Self { tag: Some(tag), slot: Some(slot), ..client },

@@ -158,3 +158,29 @@ fn a_change_needs_no_restart_on_any_member() {
     old.take_live(&new);
     assert_eq!(old, new);
 }
+
+#[test]
+fn both_members_of_a_pair_judge_alike_until_a_key_or_a_route_changes() {
+    let pair = "standby = 'weld'\n";
+    let trigger = "[stations.trigger]\nkind = 's7'\naddress = 'plc'\ndb = 7\nstandby_base = 100\nstandby_address = 'plc:103'\n";
+    let loaded = read(&with_camera(&format!("{pair}{trigger}"))).unwrap();
+    assert_eq!(read(&show_text(&loaded, Style::Plain)).unwrap().config.stations, loaded.config.stations);
+    let (config, standby) = (&loaded.config, loaded.config.stations[0].for_standby().unwrap());
+    assert_eq!(standby.trigger.block().unwrap().base, 100);
+    let first = config.judging(&config.stations[0]);
+    assert_eq!(config.judging(&standby), first);
+
+    let route = |model: &str| {
+        format!("[[routes]]\nmodel = '{model}'\n[[routes.targets]]\nmodel = 'large'\nwhen = ['missing']")
+    };
+    let judging = |more: &str| {
+        let config = read(&with_camera(&format!("{pair}{more}"))).unwrap().config;
+        config.judging(&config.stations[0])
+    };
+    assert_eq!(judging("record = true"), first);
+    assert_eq!(judging(&route("other")), first);
+    assert_ne!(judging("region = [0, 0, 9, 9]"), first);
+    let routed = judging(&route("part"));
+    assert_ne!(routed.settings, first.settings);
+    assert_eq!(Vec::from_iter(routed.models), [("large".to_owned(), false), ("part".to_owned(), true)]);
+}

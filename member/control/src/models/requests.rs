@@ -17,6 +17,7 @@ use lineside_wire::{
 use super::{
     Catalog, PieceServer,
     catalog::now_ms,
+    needs::{Need, check_placement, check_remainder},
     pipelines::check_push,
     rollback_check::RollbackPlan,
     server::{Answer, Fetching, Offered, Request},
@@ -91,10 +92,11 @@ impl Catalog {
     ) -> Reply {
         let inventory = Inventory::new(self.own, copies, idle, members);
         match request {
-            Request::Offer { params, manifest, by, answer } => {
+            Request::Offer { params, manifest, by, needs, answer } => {
                 let name = &params.name;
                 let existing = self.existing(name, copies, members, roster, &inventory);
-                let offered = self.offer(&params, manifest, &existing, server).and_then(|offered| {
+                let offered = self.offer(&params, manifest, &existing, server, (&needs[..], members));
+                let offered = offered.and_then(|offered| {
                     if let Offered::Result(OfferResult { version, manifest, missing }) = &offered
                         && missing.is_empty()
                     {
@@ -107,17 +109,32 @@ impl Catalog {
                 });
                 Reply::Offer(answer, offered)
             }
-            Request::Remove { params, by, answer } => {
-                let removed = self.commands(&inventory, &by).remove(&params);
+            Request::Remove { params, by, needs, answer } => {
+                let mut after = self.records.desired.clone();
+                let needs: &[Need] = if params.restore { &[] } else { &needs };
+                let trial =
+                    Commands { desired: &mut after, ..self.commands(&inventory, &by) }.remove(&params);
+                let removed = trial
+                    .and_then(|_| check_remainder(needs, &params.name, &after, members))
+                    .and_then(|()| self.commands(&inventory, &by).remove(&params));
                 for version in removed.iter().flat_map(|result| &result.versions) {
                     let what = if params.restore { "restored" } else { "removed from the cluster" };
                     tracing::info!(model = %params.name, %version, by, "{what}");
                 }
                 Reply::Remove(answer, removed)
             }
-            Request::Rollback { params, by, answer } => {
+            Request::Rollback { params, by, needs, answer } => {
                 let broken = broken_versions(roster, &params.name, params.to.is_none());
-                let outcome = self.commands(&inventory, &by).roll_back(&params.name, params.to, &broken);
+                let mut after = self.records.desired.clone();
+                let trial = Commands { desired: &mut after, ..self.commands(&inventory, &by) }.roll_back(
+                    &params.name,
+                    params.to,
+                    &broken,
+                );
+                let outcome =
+                    trial.and_then(|_| check_remainder(&needs, &params.name, &after, members)).and_then(
+                        |()| self.commands(&inventory, &by).roll_back(&params.name, params.to, &broken),
+                    );
                 if let Ok(RollbackResult { version, .. }) = &outcome {
                     tracing::info!(model = %params.name, %version, by, "rolled back");
                 }
@@ -177,6 +194,7 @@ impl Catalog {
         document: ModelManifest,
         existing: &Existing<'_>,
         server: &PieceServer,
+        (needs, members): (&[Need], &[ListedMember<'_>]),
     ) -> Result<Offered, Fault> {
         let OfferParams { name, version, .. } = params;
         let manifest = Manifest::offered(document)
@@ -248,6 +266,11 @@ impl Catalog {
         };
         let missing = offered.missing();
         if missing.is_empty() {
+            if let Err(fault) = check_placement(needs, &offered.partial, members) {
+                server.offered().remove(&hash);
+                offered.partial.abandon();
+                return Err(fault);
+            }
             let is_update = newest.is_some() && (!existing.there.is_empty() || before.is_some());
             if params.validate && self.needs_trial(&offered, is_update, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));

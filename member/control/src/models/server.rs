@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::rollback_check::RollbackPlan;
+use super::{needs::Need, rollback_check::RollbackPlan};
 
 /// Requests of people that wait: each takes milliseconds.
 const REQUESTS_MAX: usize = 16;
@@ -107,10 +107,29 @@ impl Fetching {
 
 /// Something that a person wants of the cluster's models. The catalog decides.
 pub enum Request {
-    Offer { params: OfferParams, manifest: ModelManifest, by: String, answer: Answer<Offered> },
-    Remove { params: RemoveParams, by: String, answer: Answer<RemoveResult> },
-    Rollback { params: RollbackParams, by: String, answer: Answer<RollbackResult> },
-    PlanRollback { params: RollbackParams, answer: Answer<RollbackPlan> },
+    Offer {
+        params: OfferParams,
+        manifest: ModelManifest,
+        by: String,
+        needs: Vec<Need>,
+        answer: Answer<Offered>,
+    },
+    Remove {
+        params: RemoveParams,
+        by: String,
+        needs: Vec<Need>,
+        answer: Answer<RemoveResult>,
+    },
+    Rollback {
+        params: RollbackParams,
+        by: String,
+        needs: Vec<Need>,
+        answer: Answer<RollbackResult>,
+    },
+    PlanRollback {
+        params: RollbackParams,
+        answer: Answer<RollbackPlan>,
+    },
 }
 
 /// The params of `models.rollback`, with the caller for whom a gateway asks.
@@ -227,23 +246,24 @@ impl PieceServer {
                     decode_part(&call.params).map(|params| self.desired.load().page(&params)),
                 );
             }
-            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call))),
+            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call, Vec::new()))),
         }
         Served::Done
     }
 
-    async fn serve_later(self: Arc<Self>, call: Incoming) {
+    /// Serves a call that takes a while. A push, a removal or a rollback is rejected unless it meets the `needs`.
+    pub async fn serve_later(self: Arc<Self>, call: Incoming, needs: Vec<Need>) {
         let Incoming { method, params, payload, peer, reply, .. } = call;
         let by = format!("{} {} ({})", peer.role, peer.name, peer.node);
         match method.as_str() {
             method::MODELS_OFFER => {
-                let offer = async { self.offer(decode_part(&params)?, &payload, by).await };
+                let offer = async { self.offer(decode_part(&params)?, &payload, by, &needs).await };
                 respond(reply, offer.await);
             }
             method::MODELS_REMOVE => {
                 let remove = async {
                     let params = decode_part(&params)?;
-                    self.ask(|answer| Request::Remove { params, by, answer }).await
+                    self.ask(|answer| Request::Remove { params, by, needs, answer }).await
                 };
                 respond(reply, remove.await);
             }
@@ -254,7 +274,7 @@ impl PieceServer {
                     // The peer comes first, so that it cannot hide behind a long name.
                     let by =
                         caller.map_or_else(|| by.clone(), |caller| format!("{} for {caller}", peer.name));
-                    self.ask(|answer| Request::Rollback { params, by, answer }).await
+                    self.ask(|answer| Request::Rollback { params, by, needs, answer }).await
                 };
                 respond(reply, rollback.await);
             }
@@ -291,13 +311,20 @@ impl PieceServer {
     }
 
     /// Validates outside the catalog, which must go on meanwhile: a large model takes minutes to load.
-    async fn offer(&self, mut params: OfferParams, payload: &[u8], by: String) -> Result<OfferResult, Fault> {
+    async fn offer(
+        &self,
+        mut params: OfferParams,
+        payload: &[u8],
+        by: String,
+        needs: &[Need],
+    ) -> Result<OfferResult, Fault> {
         let manifest = ModelManifest::from_payload(payload)?;
         loop {
             let request = |answer| Request::Offer {
                 params: params.clone(),
                 manifest: manifest.clone(),
                 by: by.clone(),
+                needs: needs.to_vec(),
                 answer,
             };
             match self.ask(request).await? {

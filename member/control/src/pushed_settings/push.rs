@@ -130,7 +130,14 @@ impl<'a> SettingsPush<'a> {
             text,
             revision: self.revision.as_ref().map(|revision| revision.header.clone()),
         };
-        self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await
+        let mut result: SettingsResult =
+            self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await?;
+        // It would blame settings that are valid.
+        if result.mistakes.iter().any(|mistake| mistake.contains("unknown key stations.standby:")) {
+            result.mistakes =
+                vec!["runs an earlier release, which cannot take `standby`: upgrade it first".to_owned()];
+        }
+        Ok(result)
     }
 
     /// Runs `work` while the lease is renewed on these members.

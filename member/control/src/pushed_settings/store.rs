@@ -197,6 +197,12 @@ impl SettingsStore {
         effects
     }
 
+    /// The settings that a push would give this member, if they can be read.
+    pub(super) fn preview(&self, push: &str) -> io::Result<Option<Box<Config>>> {
+        let loaded = self.source.load_with(self.pushed.with(push)?.as_bytes());
+        Ok(loaded.ok().map(|loaded| Box::new(loaded.config)))
+    }
+
     /// Carries out one step of a push. The inner error is the reason for rejecting it.
     pub(super) fn step(
         &mut self,

@@ -30,7 +30,7 @@ use crate::{
     stations::{
         Directory,
         cameras::{Order, Response},
-        placement::place,
+        placement::{place, place_any},
         problems,
     },
 };
@@ -114,30 +114,35 @@ impl Stations {
     pub(super) async fn apply(&self, change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
         let ca = self.authority(engineer).await?;
         let Checked { draft, secrets, previous } = self.validate(change).await?;
-        let member = &draft.config.member;
-        let old = previous.as_ref().map(own_files).unwrap_or_default();
-        let is_old = |file: &String| {
-            previous.as_ref().is_some_and(|keys| member_of(keys) == member) && old.contains(file)
-        };
+        let before = previous.unwrap_or_default();
         let new = Vec::from_iter(
             draft.files.iter().zip(secrets).filter_map(|(file, secret)| Some((file.clone()?, Some(secret?)))),
         );
-        let added = Vec::from_iter(new.iter().map(|(file, _)| file.clone()).filter(|file| !is_old(file)));
-        // First, so that the station finds its password when it starts.
-        if !new.is_empty() {
-            self.order(ca, member, Order::Store(new)).await?;
-        }
-        let (revision, mut warnings) = match self.push(ca, &draft.text, engineer).await {
+        let members = Vec::from_iter(draft.config.members());
+        let pushed = async {
+            // First, so that the station finds its password when it starts.
+            if !new.is_empty() {
+                for member in &members {
+                    self.order(ca, member, Order::Store(new.clone())).await?;
+                }
+            }
+            self.push(ca, &draft.text, engineer).await
+        };
+        let (revision, mut warnings) = match pushed.await {
             Ok(pushed) => pushed,
             Err(fault) => {
-                self.delete(ca, member, added).await;
+                for member in &members {
+                    let mut added = Vec::from_iter(new.iter().map(|(file, _)| file.clone()));
+                    added.retain(|file| !files_at(&before, member).contains(file));
+                    self.delete(ca, member, added).await;
+                }
                 return Err(fault);
             }
         };
-        if let Some(keys) = &previous {
-            let is_kept = |file: &String| is_old(file) && draft.files.contains(&Some(file.clone()));
-            let unused = old.iter().filter(|file| !is_kept(file)).cloned().collect();
-            warnings.extend(self.delete(ca, member_of(keys), unused).await);
+        for member in Vec::from_iter(draft::members(&before)) {
+            let mut unused = own_files(&before);
+            unused.retain(|file| !members.contains(&member) || !draft.files.contains(&Some(file.clone())));
+            warnings.extend(self.delete(ca, member, unused).await);
         }
         warnings.extend(self.warnings(&draft));
         Ok(json!({"toml": draft.text, "revision": revision, "warnings": warnings}))
@@ -152,7 +157,9 @@ impl Stations {
         let keys = self.current(&station, Some(&revision)).await?.unwrap_or_default();
         let text = draft::removal(&station);
         let (revision, mut warnings) = self.push(ca, &text, engineer).await?;
-        warnings.extend(self.delete(ca, member_of(&keys), own_files(&keys)).await);
+        for member in Vec::from_iter(draft::members(&keys)) {
+            warnings.extend(self.delete(ca, member, own_files(&keys)).await);
+        }
         Ok(json!({"toml": text, "revision": revision, "warnings": warnings}))
     }
 
@@ -253,9 +260,13 @@ impl Stations {
         let checked = self.draft(change, previous)?;
         let (station, roster) = (&checked.draft.config, self.directory.cluster_state.roster());
         let config = self.directory.config();
+        let before = config.stations.iter().find(|before| before.name == station.name);
+        let of_members =
+            Box::pin(self.directory.check_members(before, Some((station, &*config)), None)).await;
         let mut others = config.stations.iter().filter(|other| other.name != station.name);
-        let problem = place(&station.member, roster.rows())
+        let problem = place_any(station, roster.rows())
             .err()
+            .or(of_members.err())
             .or_else(|| problems::region_conflict(station, roster.models()))
             .or_else(|| Some(others.find_map(|other| station.conflict(other))?.to_string()));
         match problem {
@@ -372,8 +383,9 @@ fn name_of(keys: &Keys) -> &str {
     keys.get("name").and_then(Value::as_str).unwrap_or_default()
 }
 
-fn member_of(keys: &Keys) -> &str {
-    keys.get("member").and_then(Value::as_str).unwrap_or_default()
+/// The files that a pushed table has put on a member.
+fn files_at(keys: &Keys, member: &str) -> Vec<String> {
+    if draft::members(keys).any(|it| it == member) { own_files(keys) } else { Vec::new() }
 }
 
 /// A file that an administrator has put there is never deleted.

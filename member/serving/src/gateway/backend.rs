@@ -41,7 +41,8 @@ use tokio::{
 };
 
 use super::{
-    operators::Operators, readiness::checks, routing_policy::RoutingPolicy, tokenize, upload::Upload,
+    operators::Operators, own_node::OwnNodeOnly, readiness::checks, routing_policy::RoutingPolicy, tokenize,
+    upload::Upload,
 };
 
 /// What is kept of a caller's time for putting the responses together and sending them: nodes that are not done by then are
@@ -61,6 +62,8 @@ const DESCRIBED_WITHIN: Duration = Duration::from_secs(1);
 /// The nodes, by way of one mesh.
 pub(crate) struct ClusterBackend {
     pub(crate) pool: Pool<Mesh>,
+    /// Runs the inferences in place of the pool.
+    pub(crate) own_only: Option<OwnNodeOnly>,
     pub policy: Arc<RoutingPolicy>,
     pub cluster_state: Arc<ClusterState>,
     /// Of this process, which may run models, too.
@@ -80,6 +83,9 @@ impl InferenceBackend for ClusterBackend {
     }
 
     fn infer(&self, mut call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
+        if let Some(own) = &self.own_only {
+            return Box::pin(async move { own.infer(&call).await });
+        }
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = self.lowest_priority(&call.params.model);
         }
@@ -87,6 +93,9 @@ impl InferenceBackend for ClusterBackend {
     }
 
     fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        if let Some(own) = &self.own_only {
+            return Box::pin(own.infer(call));
+        }
         // A job's call gets another priority.
         if self.in_background.load(Ordering::Relaxed) {
             return self.infer(call.clone());

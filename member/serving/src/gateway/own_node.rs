@@ -3,11 +3,14 @@
 use std::{fmt, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use lineside_balancer::{InferReply, OwnNode};
+use lineside_balancer::{CallError, InferCall, InferReply, OwnNode};
 use lineside_member_control::cluster::local_member::LocalMember;
 use lineside_mesh::CallFailure;
 use lineside_node::{Inferred, NodeService};
-use lineside_wire::{CallContext, InferParams, ModelName, ModelVersion, NodeId, PayloadBuilder};
+use lineside_wire::{
+    CallContext, Fault, FaultCode, InferParams, ModelName, ModelVersion, NodeId, PayloadBuilder,
+};
+use tokio::time::Instant;
 
 use crate::rpc::service::MemberService;
 
@@ -15,6 +18,35 @@ struct NodeBeside {
     id: NodeId,
     service: Arc<NodeService>,
     local: Arc<LocalMember>,
+}
+
+/// Takes the place of a pool for stations with a standby, whose hash stands for the models of this node alone.
+pub(crate) struct OwnNodeOnly {
+    pub(crate) id: NodeId,
+    pub(crate) service: Option<Arc<NodeService>>,
+}
+
+impl OwnNodeOnly {
+    /// Also while the member is cordoned: that keeps only other work from it.
+    pub(crate) async fn infer(&self, call: &InferCall) -> Result<InferReply, CallError> {
+        let left = call.deadline.saturating_duration_since(Instant::now());
+        let context =
+            CallContext { timeout_us: u64::try_from(left.as_micros()).ok(), ..call.context.clone() };
+        let started =
+            self.service.as_ref().and_then(|node| node.infer(&call.params, &call.payload, &context));
+        let Some(started) = started else {
+            let text = format!(
+                "this member's own node does not serve {}, as a station with a standby needs",
+                call.params.model
+            );
+            let fault = Fault::new(FaultCode::ModelNotFound, text);
+            return Err(CallError::Refused { node: self.id, fault, attempts: 1 });
+        };
+        match started.await {
+            Ok(Inferred { result, payload, report }) => Ok(InferReply { result, payload, report }),
+            Err((fault, _)) => Err(CallError::Refused { node: self.id, fault, attempts: 1 }),
+        }
+    }
 }
 
 /// The node of this process for the pools of its gateway, if it runs models.

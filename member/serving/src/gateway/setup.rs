@@ -25,7 +25,10 @@ use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backend::ClusterBackend, operators::Operators, own_node::own_node, routing_policy::RoutingPolicy,
+    backend::ClusterBackend,
+    operators::Operators,
+    own_node::{OwnNodeOnly, own_node},
+    routing_policy::RoutingPolicy,
     settings,
 };
 use crate::rpc::{mesh_adapters::MemberPresence, service::MemberService};
@@ -80,19 +83,24 @@ impl GatewayRpcParts<'_> {
     ) -> JoinSet<Result<(), GatewayError>> {
         let pool =
             Pool::new(gateway.calls, gateway.balancer, gateway.budget).with_own_node(own_node(self.service));
-        let local = Arc::clone(&self.service.local);
-        let cluster = ClusterBackend {
-            pool,
-            policy: gateway.policy,
-            cluster_state: self.cluster_state,
-            local,
-            trust: self.metrics,
-            log: gateway.log,
-            operators: Operators::of(self.service),
-            in_background: AtomicBool::new(false),
-            data_dir: gateway.data_dir,
+        let rpc = |own_only: Option<OwnNodeOnly>| {
+            let cluster = ClusterBackend {
+                pool: pool.clone(),
+                own_only,
+                policy: Arc::clone(&gateway.policy),
+                cluster_state: Arc::clone(&self.cluster_state),
+                local: Arc::clone(&self.service.local),
+                trust: Arc::clone(&self.metrics),
+                log: gateway.log.clone(),
+                operators: Operators::of(self.service),
+                in_background: AtomicBool::new(false),
+                data_dir: gateway.data_dir.clone(),
+            };
+            GatewayRpc::new(Arc::new(cluster), Arc::clone(&gateway.services))
         };
-        drop(self.service.gateway.set(GatewayRpc::new(Arc::new(cluster), gateway.services)));
+        let own = OwnNodeOnly { id: self.service.local.state().node, service: self.service.node.clone() };
+        drop(self.service.own_node_gateway.set(rpc(Some(own))));
+        drop(self.service.gateway.set(rpc(None)));
         JoinSet::from_iter([gateway.server.serve(closing.clone())])
     }
 }
@@ -135,6 +143,7 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
         let trust = Arc::clone(metrics);
         Ok(Arc::new(ClusterBackend {
             pool,
+            own_only: None,
             policy: Arc::clone(policy),
             cluster_state,
             local,

@@ -113,8 +113,9 @@ impl Recorder {
 
     /// Whether the settings ask for records here.
     pub(super) fn is_recording(&self) -> bool {
-        let is_here =
-            |station: &StationConfig| [&self.member.name, &self.member.id].contains(&&station.member);
+        let is_here = |station: &StationConfig| {
+            station.members().any(|member| member == self.member.name || member == self.member.id)
+        };
         let config = self.config.borrow();
         !config.records.models.is_empty()
             || config.stations.iter().any(|station| station.record && is_here(station))

@@ -22,8 +22,10 @@ pub(super) fn serve(service: &MemberService, call: Incoming) -> Served {
         return Served::Done;
     };
     let records = service.records.get().and_then(Weak::upgrade);
+    let (alone, unready_standbys) = stations.names_here();
     let mut holdings = Holdings {
-        stations: stations.names_here(),
+        stations: alone,
+        unready_standbys,
         records: records.is_some_and(|records| records.recorder.has_store()),
         backup_time: service.local.backup_time(),
         ..Holdings::default()

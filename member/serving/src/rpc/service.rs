@@ -11,6 +11,7 @@
 //!
 //! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So are `gateway.activity` and
 //! `upstreams.*`, `stations.list` and `stations.trigger`; `stations.forward` and `stations.camera` are about this member.
+//! `stations.switch` is served by any member.
 //! `records.query` and `records.forward` need a gateway, too.
 //! `jobs.engine.connect` alone is the member's, which may keep copies of jobs without a gateway.
 //!
@@ -46,7 +47,7 @@ use super::{cluster_watch, holdings};
 use crate::{
     gateway::budgets,
     records,
-    stations::{self, Directory},
+    stations::{self, Directory, standby},
 };
 
 /// Methods about jobs begin so.
@@ -72,6 +73,8 @@ pub struct MemberService {
     pub budgets: OnceLock<Arc<Budgets>>,
     /// Set once there is the listening mesh, over which the gateway calls nodes.
     pub gateway: OnceLock<GatewayRpc>,
+    /// The same for stations with a standby: it calls no other node.
+    pub own_node_gateway: OnceLock<GatewayRpc>,
     /// Set once discovery runs; the listening mesh exists a moment before.
     pub cluster_state: OnceLock<Arc<ClusterState>>,
     /// Set once discovery runs. Weak, because it holds the mesh, which holds this.
@@ -116,7 +119,13 @@ impl Service for MemberService {
             }
             method::MEMBER_SETTINGS => {
                 let local = self.local.state();
-                self.settings.serve(call, &local)
+                let stations = self.stations.get().and_then(Weak::upgrade);
+                self.settings.serve(call, &local, |new, revision| async move {
+                    match stations {
+                        Some(directory) => Box::pin(directory.check_push(&new, revision.as_ref())).await,
+                        None => Vec::new(),
+                    }
+                })
             }
             roles::SETTINGS_SUPERSEDED => self.settings.serve_superseded(call),
             method::CLUSTER_WATCH => match self.cluster_state.get() {
@@ -132,7 +141,14 @@ impl Service for MemberService {
             | roles::MODELS_CHECK_ROLLBACK
             | method::MODELS_DESIRED
             | method::MODELS_REMOVE => match &self.pieces {
-                Some(pieces) => pieces.serve(call),
+                Some(pieces) => {
+                    match self.stations.get().and_then(Weak::upgrade).filter(|_| changes_model(&call)) {
+                        Some(directory) => {
+                            standby::changes::serve_model_change(directory, Arc::clone(pieces), call)
+                        }
+                        None => pieces.serve(call),
+                    }
+                }
                 None => {
                     let text = "this member does not share its models (node.share); try another member";
                     refuse(call, &Fault::new(FaultCode::ModelNotFound, text))
@@ -164,10 +180,13 @@ impl Service for MemberService {
                 }
             }
             roles::MEMBER_HOLDINGS => holdings::serve(self, call),
-            roles::STATIONS_FORWARD | roles::STATIONS_CAMERA => {
+            roles::STATIONS_FORWARD | roles::STATIONS_CAMERA | roles::STATIONS_SWITCH => {
                 match self.stations.get().and_then(Weak::upgrade) {
                     Some(directory) if call.method == roles::STATIONS_CAMERA => {
                         stations::cameras::serve(directory, call)
+                    }
+                    Some(directory) if call.method == roles::STATIONS_SWITCH => {
+                        standby::switch::serve(directory, call)
                     }
                     Some(directory) => stations::serve(directory, call),
                     None => refuse(call, &starting()),
@@ -225,6 +244,7 @@ impl MemberService {
             engine: Arc::default(),
             budgets: OnceLock::new(),
             gateway,
+            own_node_gateway: OnceLock::new(),
             cluster_state,
             stations: OnceLock::new(),
             records: OnceLock::new(),
@@ -345,6 +365,10 @@ impl MemberService {
 /// Whether a call has a model run.
 fn is_work(call: &Incoming) -> bool {
     matches!(call.method.as_str(), method::INFER | method::GENERATE_TEXT)
+}
+
+fn changes_model(call: &Incoming) -> bool {
+    matches!(call.method.as_str(), method::MODELS_OFFER | method::MODELS_ROLLBACK | method::MODELS_REMOVE)
 }
 
 fn starting() -> Fault {

@@ -21,7 +21,7 @@ use super::{
     inspector::GatewayInspector,
     metrics::Tally,
     observer::StationObserver,
-    placement::place,
+    placement::place_any,
     problems,
 };
 use crate::records::Recorder;
@@ -40,6 +40,8 @@ pub struct Driver {
     pub discovery: Discovery,
     /// A member without one runs no station, and only reports.
     pub gateway: Option<GatewayRpc>,
+    /// The same for stations with a standby. Another node may have other versions than the hash stands for.
+    pub own_node_gateway: Option<GatewayRpc>,
     /// There is one with each gateway.
     pub recorder: Option<Arc<Recorder>>,
 }
@@ -63,6 +65,7 @@ impl Driver {
         tokio::select! {
             () = self.supervise(&closing, &survey) => {}
             () = self.survey(&found) => {}
+            () = self.directory.exchange_heartbeats() => {}
         }
     }
 
@@ -114,32 +117,48 @@ impl Driver {
         if self.directory.is_revoked() {
             return Vec::new();
         }
-        let (config, roster) = (self.directory.config(), self.directory.cluster_state.roster());
-        let own = self.directory.local.state().node;
-        let is_here =
-            |station: &&StationConfig| place(&station.member, roster.rows()).is_ok_and(|row| row.node == own);
-        config.stations.iter().filter(is_here).cloned().collect()
+        let own_side = |station: &StationConfig| {
+            let mut sides = [station.clone()].into_iter().chain(station.for_standby());
+            sides.find(|side| self.directory.is_here(&side.member))
+        };
+        self.directory.config().stations.iter().filter_map(own_side).collect()
     }
 
     /// Leaves alone the stations whose settings are the same.
     async fn reconcile(&self, running: &mut Running, wanted: &[StationConfig]) {
-        let (Some(gateway), Some(recorder)) = (&self.gateway, &self.recorder) else { return };
+        let (Some(gateway), Some(own_node_gateway), Some(recorder)) =
+            (&self.gateway, &self.own_node_gateway, &self.recorder)
+        else {
+            return;
+        };
         // All of them first: a new station may take over a port or a camera.
         let outdated = running.extract_if(.., |_, (config, _)| !wanted.contains(config));
+        let settings = self.directory.config();
+        let next = &*settings;
         let stops: Vec<_> = outdated
-            .map(|(name, (_, station))| async move {
-                station.stop().await;
+            .map(|(name, (config, station))| async move {
+                let is_kept = next
+                    .stations
+                    .iter()
+                    .any(|it| *it == config || it.for_standby().as_ref() == Some(&config));
+                if config.standby.is_none() || is_kept {
+                    station.stop().await;
+                } else {
+                    // Otherwise the PLC would select a standby that still has the old settings.
+                    station.retire(self.directory.next_hash(next, &name)).await;
+                }
                 self.directory.stations().remove(&name);
                 tracing::info!(station = name, "a station stopped");
             })
             .collect();
         join_all(stops).await;
+        self.directory.keep_pairs(wanted);
         for config in wanted {
             if running.contains_key(&config.name) {
                 continue;
             }
             let inspector = GatewayInspector {
-                gateway: gateway.clone(),
+                gateway: GatewayRpc::clone(if config.standby.is_some() { own_node_gateway } else { gateway }),
                 cluster_state: Arc::clone(&self.directory.cluster_state),
                 config: Arc::new(config.clone()),
             };
@@ -154,6 +173,7 @@ impl Driver {
             };
             self.directory.cameras.release(config).await;
             let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
+            self.directory.add_pair(station.handle(), Arc::clone(&tally));
             let local = LocalStation {
                 handle: station.handle(),
                 images: ImageWatch::start(station.handle()),
@@ -174,37 +194,30 @@ impl Driver {
         let (config, roster) = (directory.config(), directory.cluster_state.roster());
         let mut diagnostics = Vec::new();
         for station in &config.stations {
-            let found =
-                match (directory.stations().get_mut(&station.name), place(&station.member, roster.rows())) {
-                    (Some(local), _) => {
-                        let problem = |name| {
-                            let has_route =
-                                gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
-                            problems::of_model(station, name, roster.models(), has_route)
-                        };
-                        local.model_problems = station.models().into_iter().filter_map(problem).collect();
-                        local.model_warnings = problems::changed_regions(station, roster.models());
-                        local.has_image_check = problems::has_image_check(station, roster.models());
-                        local.missed_defects_unknown =
-                            problems::missed_defects_unknown(station, roster.models());
-                        let status = local.status();
-                        diagnostics.extend(
-                            status.warnings.iter().map(|warning| problems::warning(station, warning)),
-                        );
-                        let overlaps = overlaps.iter().filter(|(name, _)| *name == station.name);
-                        status
-                            .problems
-                            .into_iter()
-                            .chain(overlaps.map(|(_, problem)| problem.clone()))
-                            .collect()
-                    }
-                    (None, _) if directory.is_revoked() => vec![problems::REVOKED.to_owned()],
-                    (None, Err(problem)) => vec![problem],
-                    (None, Ok(_)) if missing.contains(&station.name) => {
-                        vec![problems::not_configured(station)]
-                    }
-                    (None, Ok(_)) => Vec::new(),
-                };
+            let found = match (directory.stations().get_mut(&station.name), place_any(station, roster.rows()))
+            {
+                (Some(local), _) => {
+                    let problem = |name| {
+                        let has_route = gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
+                        problems::of_model(station, name, roster.models(), has_route)
+                    };
+                    local.model_problems = station.models().into_iter().filter_map(problem).collect();
+                    local.model_warnings = problems::changed_regions(station, roster.models());
+                    local.has_image_check = problems::has_image_check(station, roster.models());
+                    local.missed_defects_unknown = problems::missed_defects_unknown(station, roster.models());
+                    let status = directory.status(local);
+                    diagnostics
+                        .extend(status.warnings.iter().map(|warning| problems::warning(station, warning)));
+                    let overlaps = overlaps.iter().filter(|(name, _)| *name == station.name);
+                    status.problems.into_iter().chain(overlaps.map(|(_, problem)| problem.clone())).collect()
+                }
+                (None, _) if directory.is_revoked() => vec![problems::REVOKED.to_owned()],
+                (None, Err(problem)) => vec![problem],
+                (None, Ok(_)) if missing.contains(&station.name) => {
+                    vec![problems::not_configured(station)]
+                }
+                (None, Ok(_)) => Vec::new(),
+            };
             diagnostics.extend(found.iter().map(|problem| problems::diagnostic(station, problem)));
         }
         // Only the first few are shown.

@@ -25,7 +25,7 @@ const BUCKETS: [f64; 13] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1
 
 /// What a station's own counts lack.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     /// Every reason from the start, so that the first error shows as an increase.
     errors: BTreeMap<&'static str, AtomicU64>,
     durations: Histogram,
@@ -36,6 +36,10 @@ impl Tally {
     pub(super) fn new(quality: StationQuality) -> Self {
         let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
         Self { errors, durations: Histogram::new(BUCKETS), quality }
+    }
+
+    pub(super) fn stand_by(&self) {
+        self.quality.stand_by();
     }
 }
 
@@ -49,9 +53,17 @@ impl Observer for Tally {
     }
 }
 
-/// The stations at the moment of a scrape.
+/// This member's side of a station with a standby.
 #[derive(Debug)]
-pub(super) struct Snapshot(pub(super) Vec<(Status, Arc<Tally>)>);
+pub(crate) struct PairMetrics {
+    pub(super) is_active: bool,
+    pub(super) is_standby_ready: bool,
+    pub(super) takeovers: u64,
+}
+
+/// The stations at the moment of a scrape, and those with a standby by name.
+#[derive(Debug)]
+pub(super) struct Snapshot(pub(super) Vec<(Status, Arc<Tally>)>, pub(super) Vec<(String, PairMetrics)>);
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
@@ -96,6 +108,27 @@ impl Collector for Snapshot {
         for (Status { name, camera, .. }, _) in &self.0 {
             let up = i64::from(camera.up);
             ConstGauge::new(up).encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
+        if self.1.is_empty() {
+            return Ok(());
+        }
+        let help = "With a standby, 1 on the active member";
+        let mut family =
+            encoder.encode_descriptor("lineside_station_active", help, None, MetricType::Gauge)?;
+        for (name, pair) in &self.1 {
+            ConstGauge::new(i64::from(pair.is_active))
+                .encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
+        let (name, help) = ("lineside_station_standby_ready", "1 while a station's standby could take over");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (name, pair) in &self.1 {
+            let ready = i64::from(pair.is_standby_ready);
+            ConstGauge::new(ready).encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
+        let (name, help) = ("lineside_station_switches", "Takeovers of a station by this member");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (name, pair) in &self.1 {
+            ConstCounter::new(pair.takeovers).encode(family.encode_family(&[("station", name.as_str())])?)?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! any gateway ─► directory ─► the station here, or `stations.forward` to its member
 //! ```
 //!
+//! `standby` adds what two members of one station need.
 //! `overlaps`, `placement`, `problems` and `region` are pure. `cameras` serves a CA host while a station is commissioned.
 
 pub mod cameras;
@@ -21,6 +22,7 @@ mod overlaps;
 pub(crate) mod placement;
 pub(crate) mod problems;
 mod region;
+pub mod standby;
 
 pub use directory::{Directory, serve};
 pub use driver::Driver;

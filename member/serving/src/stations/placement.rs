@@ -1,5 +1,6 @@
 //! Decides which member runs a station. Pure.
 
+use lineside_station::StationConfig;
 use lineside_wire::{MemberRow, Standing};
 
 /// Returns the one gateway that is present and has `member` as its name or id.
@@ -20,7 +21,18 @@ pub(crate) fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a Membe
             format!("its member {member} has no gateway: start it with `lineside up` or `lineside gateway`")
         }
         [] if named.is_empty() => format!("no member is called {member}: start it, or correct `member`"),
-        [] => format!("its member {member} is away, and a station does not fail over: start it"),
+        [] => format!("its member {member} is away: start it"),
+    })
+}
+
+/// Returns a station's member, or its standby while that one is not there.
+///
+/// # Errors
+/// Why neither runs it.
+pub(crate) fn place_any<'a>(station: &StationConfig, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
+    place(&station.member, rows).or_else(|first| match &station.standby {
+        Some(standby) => place(standby, rows).map_err(|second| format!("{first}; {second}")),
+        None => Err(first),
     })
 }
 

@@ -167,6 +167,7 @@ impl Server {
                 let body = &mut body[..header.body_bytes];
                 stream.read_exact(body).await?;
                 activity.send_replace(Instant::now());
+                self.link.status.send_modify(|status| status.last_request = Some(Instant::now()));
                 let result = self.execute(body, peer).await;
                 match result.as_ref().err().and_then(|&exception| self.explain(body, exception)) {
                     Some(why) => self.reject(peer, is_write(body), &why),

@@ -1,0 +1,88 @@
+//! The hash of a station's models and settings, which is equal on two members that would judge alike. Pure.
+
+use std::collections::BTreeMap;
+
+use lineside_member_config::Judging;
+use lineside_wire::fingerprint;
+
+/// Follows one station's hash on this member.
+#[derive(Default)]
+pub(super) struct Hasher {
+    /// The last fingerprint of each model.
+    known: BTreeMap<String, String>,
+    /// Whether all models have served at once. Until then, a hash would lock out the other member.
+    has_hash: bool,
+}
+
+impl Hasher {
+    /// Returns the hash, which is not 0, and why a model cannot inspect. `find` has the fingerprints of the own node.
+    pub(super) fn update(
+        &mut self,
+        Judging { settings, models }: Judging,
+        find: impl Fn(&str) -> Result<String, String>,
+    ) -> (Option<u32>, Option<String>) {
+        let mut problem = None;
+        self.known.retain(|name, _| models.contains_key(name));
+        for (name, has_stand_in) in &models {
+            match find(name) {
+                Ok(found) => drop(self.known.insert(name.clone(), found)),
+                Err(_) if *has_stand_in => drop(self.known.remove(name)),
+                // A model that fails is no change: with another hash, the standby could not take over.
+                Err(why) => problem = Some(format!("its own node does not serve the model {name} ({why})")),
+            }
+        }
+        self.has_hash |= problem.is_none();
+        let contents = models.keys().map(|name| self.known.get(name).map_or("", String::as_str));
+        let whole = u64::from_str_radix(&fingerprint([settings.as_str()].into_iter().chain(contents)), 16);
+        let hash = whole.map_or(0, |whole| ((whole >> 32) ^ whole) as u32).max(1);
+        (self.has_hash.then_some(hash), problem)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hash, and whether it can inspect. An empty `content` is a model that does not serve.
+    fn update(hasher: &mut Hasher, settings: &str, content: &str, has_stand_in: bool) -> (Option<u32>, bool) {
+        let judging =
+            Judging { settings: settings.to_owned(), models: [("part".to_owned(), has_stand_in)].into() };
+        let find =
+            |_: &str| if content.is_empty() { Err("loading".to_owned()) } else { Ok(content.to_owned()) };
+        let (hash, problem) = hasher.update(judging, find);
+        (hash, problem.is_none())
+    }
+
+    #[test]
+    fn hash_follows_pushes_and_rollbacks_but_not_failures() {
+        let mut hasher = Hasher::default();
+        assert_eq!(update(&mut hasher, "a", "", false), (None, false));
+        let first = update(&mut hasher, "a", "v1", false);
+        assert_eq!(update(&mut hasher, "a", "", false), (first.0, false));
+        for (settings, content) in [("a", "v2"), ("b", ""), ("b", "v1")] {
+            let (hash, _) = update(&mut hasher, settings, content, false);
+            assert!(hash.is_some() && hash != first.0, "{settings} {content}");
+        }
+        assert_eq!(update(&mut hasher, "a", "v1", false), first);
+    }
+
+    #[test]
+    fn model_that_fails_hides_no_change_of_another() {
+        let mut hasher = Hasher::default();
+        let [before, after] = [(Ok("v1"), "v1"), (Err("broken"), "v2")].map(|(first, second)| {
+            let models = ["a", "b"].map(|name| (name.to_owned(), false)).into();
+            let find = |name: &str| {
+                let found: Result<&str, &str> = if name == "a" { first } else { Ok(second) };
+                found.map(str::to_owned).map_err(str::to_owned)
+            };
+            hasher.update(Judging { settings: String::new(), models }, find).0
+        });
+        assert!(after.is_some() && after != before);
+    }
+
+    #[test]
+    fn route_that_stands_in_for_a_model_has_another_hash() {
+        let [own, routed] = ["v1", ""].map(|content| update(&mut Hasher::default(), "a", content, true));
+        assert!(routed.1 && routed.0.is_some() && routed.0 != own.0);
+    }
+}

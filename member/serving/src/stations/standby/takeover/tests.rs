@@ -1,0 +1,193 @@
+use super::*;
+
+const PRESS: usize = 0;
+const WELD: usize = 1;
+
+/// Two members with equal hashes, of which press is active.
+struct TestPair {
+    sides: [Takeover; 2],
+    conditions: [Condition; 2],
+    is_running: [bool; 2],
+    is_linked: bool,
+    now: Instant,
+}
+
+fn side(mode: Mode, own: usize, now: Instant) -> Takeover {
+    let names = ["press", "weld"];
+    Takeover::new(mode, [names[own], names[1 - own]].map(str::to_owned), now)
+}
+
+impl TestPair {
+    fn start(mode: Mode) -> Self {
+        let now = Instant::now();
+        let condition = |is_primary| Condition {
+            is_primary,
+            is_inspecting: is_primary,
+            hash: Some(1),
+            ..Condition::default()
+        };
+        let mut pair = Self {
+            sides: [PRESS, WELD].map(|own| side(mode, own, now)),
+            conditions: [true, false].map(condition),
+            is_running: [true; 2],
+            is_linked: true,
+            now,
+        };
+        assert_eq!(pair.after(10), [true, false]);
+        pair
+    }
+
+    /// Which of the running members are active after so many intervals.
+    fn after(&mut self, intervals: u32) -> [bool; 2] {
+        for _ in 0..intervals {
+            self.now += INTERVAL;
+            for own in [PRESS, WELD].into_iter().filter(|own| self.is_running[*own]) {
+                let condition = &mut self.conditions[own];
+                condition.time_ms += 100;
+                if self.sides[own].mode == Mode::Heartbeat {
+                    condition.is_inspecting = self.sides[own].own.is_active;
+                }
+                self.sides[own].step(condition.clone(), self.now);
+                if self.is_linked && self.is_running[1 - own] {
+                    let beat = self.sides[1 - own].own.clone();
+                    self.sides[own].hear(beat, self.now, self.now);
+                }
+            }
+        }
+        [PRESS, WELD].map(|own| self.is_running[own] && self.sides[own].own.is_active)
+    }
+
+    fn order(&mut self, own: usize, order: Order) {
+        self.sides[own].order(order, self.now);
+    }
+
+    fn causes(&self, own: usize) -> Vec<&str> {
+        self.sides[own].own.switches.iter().map(|switch| switch.cause.as_str()).collect()
+    }
+}
+
+#[test]
+fn standby_takes_over_from_a_lost_member_and_stays() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_running[PRESS] = false;
+    assert_eq!(pair.after(5), [false, false]);
+    assert_eq!(pair.after(1), [false, true]);
+    (pair.sides[PRESS], pair.is_running[PRESS]) = (side(Mode::Heartbeat, PRESS, pair.now), true);
+    assert_eq!(pair.after(50), [false, true]);
+    assert_eq!([pair.causes(PRESS), pair.causes(WELD)], [["press did not respond"]; 2]);
+}
+
+#[test]
+fn after_its_own_freeze_or_restart_a_member_needs_contact_or_a_confirmation() {
+    for (own, restarts) in [(PRESS, false), (PRESS, true), (WELD, false), (WELD, true)] {
+        let mut pair = TestPair::start(Mode::Heartbeat);
+        let (asked, queued) = (pair.now, pair.sides[1 - own].own.clone());
+        pair.is_running[own] = false;
+        pair.after(20);
+        pair.is_running = [own == PRESS, own == WELD];
+        if restarts {
+            pair.sides[own] = side(Mode::Heartbeat, own, pair.now);
+        }
+        pair.sides[own].hear(queued, asked, pair.now);
+        assert_eq!(pair.after(50), [false, false], "{own} {restarts}");
+        assert!(!pair.sides[own].is_served());
+        pair.order(own, Order::Confirm);
+        assert_eq!(pair.after(1), pair.is_running);
+    }
+}
+
+#[test]
+fn member_that_leads_alone_outlasts_its_own_freeze() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_running[WELD] = false;
+    pair.after(10);
+    pair.now += 10 * TIMEOUT;
+    assert_eq!(pair.after(1), [true, false]);
+}
+
+#[test]
+fn standby_that_missed_a_change_takes_over_only_when_it_has_it() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.conditions[PRESS].hash = Some(2);
+    assert!((0..5).all(|_| pair.after(1) == [true, false]));
+    assert!(pair.sides[WELD].own.obstacle(Some(2)).unwrap().contains("differ"));
+    pair.is_running[PRESS] = false;
+    assert_eq!(pair.after(50), [false, false]);
+    pair.conditions[WELD].hash = Some(2);
+    assert_eq!(pair.after(1), [false, true]);
+}
+
+#[test]
+fn change_during_a_partition_counts_only_with_a_confirmation() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_linked = false;
+    assert_eq!(pair.after(10), [true, true]);
+    pair.conditions[PRESS].hash = Some(2);
+    assert_eq!(pair.after(1), [false, true]);
+    pair.order(PRESS, Order::Confirm);
+    pair.after(1);
+    pair.conditions[PRESS].hash = Some(3);
+    assert_eq!(pair.after(200), [true, true]);
+    pair.is_linked = true;
+    assert_eq!(pair.after(3), [true, false]);
+    assert!(!pair.sides[PRESS].own.is_confirmed);
+}
+
+#[test]
+fn members_that_both_restarted_wait_for_equal_hashes() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.sides = [PRESS, WELD].map(|own| side(Mode::Heartbeat, own, pair.now));
+    pair.conditions[WELD].hash = Some(2);
+    assert_eq!(pair.after(50), [false, false]);
+    pair.conditions[PRESS].hash = Some(2);
+    assert_eq!(pair.after(5), [true, false]);
+}
+
+#[test]
+fn planned_switch_leaves_no_gap_and_can_be_reversed() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    for (own, active) in [(PRESS, [false, true]), (WELD, [true, false])] {
+        pair.order(own, Order::HandOver);
+        assert!((0..10).all(|_| pair.after(1).contains(&true)));
+        assert_eq!(pair.after(1), active);
+    }
+    assert_eq!(pair.causes(WELD), ["press handed over", "weld handed over"]);
+}
+
+#[test]
+fn lasting_failure_switches_unless_both_are_broken() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.conditions.iter_mut().for_each(|condition| condition.problem = Some("no camera".to_owned()));
+    assert!((0..50).all(|_| pair.after(1) == [true, false]));
+    pair.conditions[WELD].problem = None;
+    assert_eq!(pair.after(5), [false, true]);
+    assert_eq!(pair.causes(WELD), ["press could not inspect: no camera"]);
+
+    (pair.conditions[PRESS].problem, pair.conditions[WELD].problem) = (None, Some("restarting".to_owned()));
+    assert_eq!(pair.after(5), [false, true]);
+}
+
+#[test]
+fn modbus_server_follows_the_plc_and_is_not_brought_back_during_a_switch() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.conditions[WELD].has_plc = true;
+    assert_eq!(pair.after(5), [false, true]);
+    pair.order(WELD, Order::HandOver);
+    assert_eq!(pair.after(30), [true, false]);
+    (pair.conditions[PRESS].has_plc, pair.conditions[WELD].has_plc) = (true, false);
+    assert_eq!(pair.after(5), [true, false]);
+    assert!(pair.sides[WELD].own.is_ready());
+    assert_eq!(pair.causes(WELD), ["the PLC chose it", "weld handed over"]);
+}
+
+#[test]
+fn switch_by_a_plc_gets_the_cause_that_is_heard_after_it() {
+    let mut pair = TestPair::start(Mode::Plc);
+    pair.conditions[WELD].is_inspecting = true;
+    pair.after(1);
+    pair.conditions[PRESS].is_inspecting = false;
+    pair.conditions[PRESS].problem = Some("no camera".to_owned());
+    assert_eq!(pair.after(5), [false, true]);
+    assert_eq!(pair.causes(PRESS), ["press could not inspect: no camera"]);
+    assert_eq!([PRESS, WELD].map(|own| pair.sides[own].takeovers), [0, 1]);
+}
