@@ -3,15 +3,22 @@
 It is as strict as the strictest PLC: an undeclared name, a wrong type, an overflow and an index out of range are faults.
 """
 
+import ast
 import copy
 import functools
+import hashlib
 import operator
 import struct
+import uuid
+from pathlib import Path
 from typing import Any
 
+import blark
 from blark.parse import new_parser
 
-OPERATORS: dict[str, Any] = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, "+": operator.add, "MOD": operator.mod}
+TREES = Path(__file__).resolve().parents[2] / "target/plc-trees"
+COMPARISONS = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, ">": operator.gt}
+OPERATORS: dict[str, Any] = {**COMPARISONS, "+": operator.add, "-": operator.sub, "MOD": operator.mod}
 LOGIC = {"AND": operator.and_, "OR": operator.or_}
 FORMATS = {"SINT": "b", "INT": "h", "DINT": "i"}
 
@@ -54,7 +61,14 @@ def parser():
 
 @functools.cache
 def parse(text):
-    return simplified(parser().parse(text))
+    """A long program takes seconds, so its tree is kept."""
+    file = TREES / hashlib.sha256((blark.__version__ + Path(__file__).read_text() + text).encode()).hexdigest()
+    if not file.exists():
+        tree, draft = simplified(parser().parse(text)), TREES / uuid.uuid4().hex
+        TREES.mkdir(parents=True, exist_ok=True)
+        draft.write_text(repr(tree))
+        draft.replace(file)
+    return ast.literal_eval(file.read_text())
 
 
 def simplified(tree):
