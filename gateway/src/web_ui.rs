@@ -39,7 +39,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 56] = files![
+const FILES: [(&str, &str, &[u8]); 57] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -56,6 +56,7 @@ const FILES: [(&str, &str, &[u8]); 56] = files![
     "alarms.js": SCRIPT,
     "stations.js": SCRIPT,
     "station-panels.js": SCRIPT,
+    "standby.js": SCRIPT,
     "live-image.js": SCRIPT,
     "setup.js": SCRIPT,
     "setup-draft.js": SCRIPT,

@@ -10,6 +10,7 @@ const KINDS = [
   ["camera", /^the camera/],
   ["plc", /^(?:the PLC at|no PLC is connected|cannot listen on)/],
   ["settings", /^(?:its model|its registers|it has a region|its member|no member is called|several members)/],
+  ["inactive", /^no member is active/],
   ["untaught", /^the last inspection ended with error 19:/],
   ["image", /^the last inspection ended with error 17:/],
   ["recipe", /^the last inspection ended with error 18:/],

@@ -170,7 +170,7 @@ function qualityHeading(diagnostic, parts, t) {
 export function heading(diagnostic, t) {
   const { about, member, model } = diagnostic;
   const station = stationOf(diagnostic);
-  if (station) return t.memberTrouble(station);
+  if (station) return (/^station \S+ its standby \S+ is not ready/.test(diagnostic.message) ? t.standbyAlarm : t.memberTrouble)(station);
   if (model && about === "requests") return t.modelRejects(model);
   if (model && about === "versions") return t.versionsDiffer(model);
   if (model && about === "loading") return `${model}: ${t.loading}`;

@@ -34,10 +34,11 @@ export function sweepLiveImage() {
   live = live?.isUsed ? Object.assign(live, { isUsed: false }) : undefined;
 }
 
-/** A station's image, which is sent only when the camera has a new one. @param {string} station @param {number[] | null} [region] */
-export function liveImage(station, region) {
+/** A station's image, which is sent only when the camera has a new one. @param {import("./stations.js").Station} station */
+export function liveImage({ name: station, member, region }) {
   const request = (/** @type {string | undefined} */ frame) => ask(`/v1/stations/${encodeURIComponent(station)}/image${frame ? `?after=${frame}` : ""}`, { signal: AbortSignal.timeout(15_000) });
-  const { picture, takenAt = 0, error } = polled(`station ${station}`, request);
+  // Each member numbers its own frames, and a request to one that has failed may wait for long.
+  const { picture, takenAt = 0, error } = polled(`station ${station} ${member}`, request);
   const age = Math.round((performance.now() - takenAt) / 1000);
   return h(
     "figure",

@@ -10,6 +10,7 @@ import { changeModel } from "./models.js";
 import { getRecords, partsLink, tile, unreachable } from "./records.js";
 import { resource } from "./resource.js";
 import { setupLink } from "./setup-draft.js";
+import { pairLine } from "./standby.js";
 import { stationLink } from "./stations.js";
 import { layersOf, requestLayers } from "./trend.js";
 import { areMissedDefectsUnknown, stepsOf } from "./tasks.js";
@@ -42,7 +43,8 @@ const RANKS = { bad: 0, warn: 1, good: 2, idle: 3 };
 /**
  * A station with its models, or a model. `word` says what is wrong with it, if anything is.
  * @typedef {{name: string, models: string[], isStation: boolean, level: import("./health.js").Level, word?: string,
- *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean}} Subject
+ *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean,
+ *   station?: import("./stations.js").Station}} Subject
  */
 
 /** The lines that unblock the page: in the gateway's settings, or in those of nginx. */
@@ -159,11 +161,12 @@ function stationSubjects(found) {
     const rows = news.parts.filter((row) => row.station === name);
     const sum = (/** @type {"ok" | "nok" | "unsure" | "error"} */ verdict) => rows[0][verdict].map((_, at) => total(rows.map((row) => row[verdict][at] ?? 0)));
     const parts = { ...rows[0], ok: sum("ok"), nok: sum("nok"), unsure: sum("unsure"), error: sum("error") };
-    const problems = list?.stations.find((/** @type {any} */ one) => one.name === name)?.problems ?? [];
+    const station = list?.stations.find((/** @type {any} */ one) => one.name === name);
+    const problems = station?.problems ?? [];
     const cause = found.find((finding) => finding.stations?.includes(name))?.word ?? (problems.length > 0 && t.causes[kindOf(problems)]);
-    const word = cause || t.warnings[rows.find((row) => row.warning)?.warning ?? ""];
+    const word = cause || t.warnings[rows.find((row) => row.warning)?.warning ?? ""] || (station?.standby?.ready === false ? t.noStandby : undefined);
     const level = cause ? "bad" : word ? "warn" : "good";
-    return { name, models: rows.map((row) => row.model).filter(Boolean), isStation: true, level, word, parts, isBusy: Boolean(word) || partCount(parts, BUSY_MINUTES) > 0 };
+    return { name, models: rows.map((row) => row.model).filter(Boolean), isStation: true, station, level, word, parts, isBusy: Boolean(word) || partCount(parts, BUSY_MINUTES) > 0 };
   });
 }
 
@@ -196,7 +199,7 @@ const chip = (subject) => h("li", { key: linkOf(subject) }, h("a", { href: linkO
 
 /** @param {Subject} subject @param {boolean} hasImages */
 function card(subject, hasImages) {
-  const { name, models, isStation, level, word, parts, activity } = subject;
+  const { name, models, isStation, station, level, word, parts, activity } = subject;
   const layers = fitted(parts ? layersOf(parts) : requestLayers(activity));
   /** @param {string} label @param {string[]} names */
   const links = (label, names) => names.length > 0 && h("span", { class: "small" }, label, " ", names.map((model, at) => [at > 0 && ", ", h("a", { href: modelLink(model) }, model)]));
@@ -211,6 +214,7 @@ function card(subject, hasImages) {
       isStation && links(`${t.station} ·`, models),
       links(`${t.steps}:`, [...new Set(models.flatMap(stepsOf))]),
     ),
+    station?.standby && h("p", { key: "pair", class: "small pair-line" }, pairLine(station)),
     models.some(areMissedDefectsUnknown) && h("p", { class: "small" }, t.missedDefectsUnknown),
     h(
       "div",

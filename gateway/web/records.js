@@ -82,9 +82,12 @@ export function causes({ prediction, error, labels }) {
   return results.filter((result) => result?.verdict === "NOK").map(summary).filter(Boolean);
 }
 
-/** A part in a gallery. @param {PartRecord} record @param {Query} filters @param {boolean} [isNarrow] @param {Selection} [selection] */
-export function tile(record, filters, isNarrow = false, selection) {
-  const { id, verdict, correction, part, time_ms, prediction, station, model } = record;
+/** @param {string} member */
+const memberTag = (member) => [h("span", { title: `${t.recordedOn} ${member}` }, member), " "];
+
+/** A part in a gallery. @param {PartRecord} record @param {Query} filters @param {boolean} [isNarrow] @param {Selection} [selection] @param {boolean} [hasMember] */
+export function tile(record, filters, isNarrow = false, selection, hasMember = false) {
+  const { id, verdict, correction, part, time_ms, prediction, station, model, member } = record;
   const found = causes(record);
   // There is room for one score at most.
   const names = found.length > 1 || isNarrow ? [...new Set(found.map((text) => text.replace(/ [^ ]+%$/, "")))] : found;
@@ -94,17 +97,19 @@ export function tile(record, filters, isNarrow = false, selection) {
     { key: id, class: `part ${verdict}`, ...opens(id, filters, selection) },
     h("span", { class: "frame" }, recordImage(record, false)),
     h("span", { class: "line" }, verdictTag(verdict), " ", h("b", { title: cause }, cause)),
-    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
+    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", hasMember && memberTag(member), h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
   );
 }
 
 /** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters @param {Selection} [selection] */
 export function gallery(records, filters, selection) {
   const brief = records.filter(({ image, correction, verdict }) => !image && !correction && ["ok", "none"].includes(verdict));
+  // Only a station that has switched has parts of two members.
+  const hasMember = records.some(({ station, member }) => station && records.some((other) => other.station === station && other.member !== member));
   /** @param {PartRecord} record */
-  const line = ({ id, verdict, time_ms, part }) => h("a", { key: id, class: "line", ...opens(id, filters, selection) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", h("span", null, part && `#${part}`));
+  const line = ({ id, verdict, time_ms, part, member }) => h("a", { key: id, class: "line", ...opens(id, filters, selection) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", hasMember && memberTag(member), h("span", null, part && `#${part}`));
   return [
-    h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters, false, selection))),
+    h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters, false, selection, hasMember))),
     brief.length > 0 && h("section", { key: "brief", class: "brief" }, h("h2", { class: "small" }, t.withoutImage), h("div", { class: "gallery" }, brief.map(line))),
   ];
 }

@@ -97,13 +97,23 @@ function form(draft) {
     else delete secrets[name];
     set({});
   };
+  /** @param {import("./setup-draft.js").Settings} keys */
+  const setStandby = (keys) => {
+    // These keys would be rejected, and have no field any more.
+    if (!keys.standby && settings.trigger) edit(draft, { standby_base: undefined, standby_address: undefined }, settings.trigger);
+    set(keys);
+  };
+  // A standby runs the models itself.
+  const standbys = stationMembers().filter(({ name, role }) => name !== settings.member && role === "node").map(({ name }) => [name, name]);
   const { camera_user, ...more } = keysOf(settings.camera) ?? {};
   const hasPassword = isStored(draft, "has_password");
   return h(
     "form",
     { key: "form", class: "panel fields", onsubmit },
     h("label", { key: "name" }, t.stationName, h("input", { value: settings.name ?? "", required: true, readonly: Boolean(draft.name), maxlength: 48, pattern: "[A-Za-z0-9][\\w.\\-]*", title: t.nameRule, autocomplete: "off", spellcheck: "false", onchange: (/** @type {any} */ { target }) => set({ name: target.value.trim() }) })),
-    field(settings, "member", { options: stationMembers().map(({ name }) => [name, name]) }, set),
+    // To choose the standby as the member swaps the two.
+    field(settings, "member", { options: stationMembers().map(({ name }) => [name, name]) }, ({ member }) => set({ member, ...(member === settings.standby && { standby: settings.member }) })),
+    (standbys.length > 0 || settings.standby) && field(settings, "standby", { options: [["", t.withoutStandby], ...standbys], hint: t.standbyWhy }, setStandby),
     h("div", { key: "camera" }, h("label", null, t.cameraAddress, h("input", { value: settings.camera ?? "", required: true, autocomplete: "off", spellcheck: "false", onchange })), h("small", { class: "below" }, "http://…/snapshot.jpg, rtsp://…, genicam://…, /dev/video0")),
     found(draft),
     camera_user &&

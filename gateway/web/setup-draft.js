@@ -47,8 +47,8 @@ export function openDraft(name) {
   return { draft };
 }
 
-/** Whether the station's member has this secret, for the camera's present address. @param {Draft} own @param {"has_password" | "has_certificate"} secret */
-export const isStored = ({ stored, settings }, secret) => Boolean(stored[secret]) && ["camera", "member"].every((key) => stored.settings?.[key] === settings[key]);
+/** Whether the station's member and its standby have this secret, for the camera's present address. @param {Draft} own @param {"has_password" | "has_certificate"} secret */
+export const isStored = ({ stored, settings }, secret) => Boolean(stored[secret]) && stored.settings?.camera === settings.camera && [settings.member, settings.standby].every((name) => !name || [stored.settings?.member, stored.settings?.standby].includes(name));
 
 /** @param {any} value @returns {string} */
 const canonical = (value) => JSON.stringify(value, (_, inner) => (inner?.constructor === Object ? Object.fromEntries(Object.entries(inner).sort()) : inner));

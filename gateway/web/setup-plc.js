@@ -18,6 +18,9 @@ const needed = (placeholder) => ({ required: true, placeholder });
 
 const MAP = { base: number(0), part_id_length: number(0) };
 
+/** How far the standby's block lies behind the member's, unless the settings say. */
+const STANDBY_OFFSET = 40;
+
 /** @param {Settings} _ @param {number} at */
 const holding = (_, at) => `${at} (${at < 9999 ? 40_001 + at : 400_001 + at})`;
 
@@ -53,13 +56,18 @@ export function view({ draft, station }) {
     event.preventDefault();
     apply(draft, "plc");
   };
+  // A client of the PLC has a block for each member.
+  const hasTwoBlocks = Boolean(settings.standby) && "address" in keys;
+  const base = trigger.base ?? 0;
+  const bases = hasTwoBlocks ? [base, trigger.standby_base ?? base + STANDBY_OFFSET] : [base];
+  const standbyKeys = hasTwoBlocks ? { standby_base: number(base + STANDBY_OFFSET), standby_address: { placeholder: trigger.address } } : {};
   const isLive = isApplied(draft) && station?.plc;
   return [
     h(
       "form",
       { key: "form", class: "panel fields", onsubmit },
       field(trigger, "kind", { options: Object.keys(KINDS).map((kind) => [kind, t.protocols[kind]]) }, ({ kind }) => edit(draft, { trigger: { kind } })),
-      Object.entries(keys).map(([key, look]) => field(trigger, key, look, (values) => edit(draft, values, trigger))),
+      Object.entries(/** @type {Record<string, Look>} */ ({ ...keys, ...standbyKeys })).map(([key, look]) => field(trigger, key, look, (values) => edit(draft, values, trigger))),
       field(settings, "deadline", { placeholder: "1s", hint: t.deadlineWhy }, (values) => edit(draft, values)),
       address && !isApplied(draft) && h("div", { key: "apply" }, h("button", { "aria-disabled": String(Boolean(draft.isBusy)) }, t.applyAndConnect), h("small", { class: "below" }, t.applyAndConnectWhy)),
       applyResult(draft),
@@ -68,21 +76,23 @@ export function view({ draft, station }) {
       "div",
       { key: "map" },
       isLive && h("div", { key: "live" }, h("p", { class: "plc-state", role: "status" }, state(station.plc.connected ? "good" : "bad", `${t.plc} ${station.plc.connected ? t.connected : t.notConnected}`)), !station.plc.connected && trouble(station.plc.error && { message: station.plc.error }), signals(station)),
-      address ? registerMap(settings, (offset, isFromPlc) => address(trigger, (trigger.base ?? 0) + offset, isFromPlc)) : h("p", { class: "panel" }, t.withoutPlc),
+      address ? registerMap(settings, hasTwoBlocks, (offset, isFromPlc) => bases.map((first) => address(trigger, first + offset, isFromPlc))) : h("p", { class: "panel" }, t.withoutPlc),
     ),
   ];
 }
 
-/** @param {Settings} settings @param {(offset: number, isFromPlc: boolean) => string} address */
-function registerMap({ recipes, trigger }, address) {
-  const unused = [...(recipes ? [] : ["recipe", "result_recipe"]), ...(trigger.part_id_length ? [] : ["part_id"])];
+/** @param {Settings} settings @param {boolean} hasTwoBlocks @param {(offset: number, isFromPlc: boolean) => string[]} addresses */
+function registerMap({ member, standby, recipes, trigger }, hasTwoBlocks, addresses) {
+  const unused = [...(recipes ? [] : ["recipe", "result_recipe"]), ...(trigger.part_id_length ? [] : ["part_id"]), ...(hasTwoBlocks ? [] : ["selected", "offer", "hash"])];
+  /** @type {[string, number][][]} */
+  const sides = [SIDES[0], [...SIDES[1], ["heartbeat", 16], ["hash", 6]]];
   /** @param {[string, number][]} side @param {number} at */
   const rows = (side, at) =>
     h(
       "tbody",
       null,
       h("tr", null, h("th", { colspan: 3, scope: "rowgroup" }, at === 0 ? t.fromPlc : t.fromStation)),
-      side.filter(([name]) => !unused.includes(name)).map(([name, offset]) => h("tr", null, h("td", null, h("code", null, address(offset, at === 0))), h("td", null, t.signalNames[name]), h("td", { class: "small" }, t.signalValues[name]))),
+      side.filter(([name]) => !unused.includes(name)).map(([name, offset]) => h("tr", null, h("td", null, addresses(offset, at === 0).map((address) => h("code", { class: "below" }, address))), h("td", null, t.signalNames[name]), h("td", { class: "small" }, t.signalValues[name]))),
     );
-  return h("section", { key: "map", class: "panel" }, h("h2", null, t.registerMap), h("table", { class: "registers", "aria-label": t.registerMap }, [SIDES[0], /** @type {[string, number][]} */ ([...SIDES[1], ["heartbeat", 16]])].map(rows)), h("p", { class: "small" }, t.handshakeHow));
+  return h("section", { key: "map", class: "panel" }, h("h2", null, t.registerMap), hasTwoBlocks && h("p", { key: "blocks", class: "small" }, t.twoBlocks(member, standby)), h("table", { class: "registers", "aria-label": t.registerMap }, sides.map(rows)), h("p", { class: "small" }, t.handshakeHow));
 }

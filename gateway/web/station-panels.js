@@ -9,8 +9,8 @@ import { digits, duration, exact, t } from "./words.js";
 
 /** The signals that each side writes, each with its offset in the register map. @type {[string, number][][]} */
 export const SIDES = [
-  [["trigger", 0], ["acknowledge", 1], ["part", 2], ["recipe", 3], ["part_id", 22]],
-  [["ready", 10], ["busy", 11], ["result", 12], ["result_part", 13], ["result_recipe", 9], ["error", 14], ["score", 15]],
+  [["trigger", 0], ["acknowledge", 1], ["part", 2], ["recipe", 3], ["selected", 4], ["part_id", 22]],
+  [["offer", 5], ["ready", 10], ["busy", 11], ["result", 12], ["result_part", 13], ["result_recipe", 9], ["error", 14], ["score", 15]],
 ];
 
 /** The changes of one handshake. */
@@ -24,7 +24,7 @@ const panel = (title, ...children) => h("section", { key: title, class: "panel" 
 /** @param {Station} station */
 export function signals({ signals: trace, recipes = {}, camera_triggers }) {
   if (!trace) return null;
-  const unused = [...(Object.keys(recipes).length > 0 ? [] : ["recipe", "result_recipe"]), ...(trace.values.part_id ? [] : ["part_id"]), ...(camera_triggers ? ["trigger", "acknowledge", "part"] : [])];
+  const unused = [...(Object.keys(recipes).length > 0 ? [] : ["recipe", "result_recipe"]), ...(trace.values.part_id ? [] : ["part_id"]), ...("selected" in trace.values ? [] : ["selected", "offer"]), ...(camera_triggers ? ["trigger", "acknowledge", "part"] : [])];
   /** @param {[string, number]} signal */
   const line = ([name, offset]) => h("div", { key: name, class: trace.values[name] ? "set" : "" }, h("dt", null, h("small", null, offset), t.signalNames[name]), h("dd", null, String(trace.values[name] ?? "–")));
   /** @param {{number: number, time_ms: number, values: Record<string, any>}} change */

@@ -8,6 +8,7 @@ import { loginHint } from "./login.js";
 import { getRecords, partsLink, recordingHint, tile, unreachable, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { setupLink } from "./setup-draft.js";
+import { pairLine, standbyPanel } from "./standby.js";
 import { imageCheck, signals, timing } from "./station-panels.js";
 import { facts, formData, state, table, trouble } from "./widgets.js";
 import { exact, number, score, t } from "./words.js";
@@ -22,7 +23,8 @@ const PARTS = 8;
  * @typedef {{name: string, member: string, model: string, recipes?: Record<string, string>, running: boolean, trigger: string,
  *   problems: string[], warnings?: string[], takes_calls?: boolean, camera_triggers?: boolean, deadline_ms?: number,
  *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
- *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean}} Station
+ *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean,
+ *   active?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
  */
 
 /** @type {{station?: string, isBusy?: boolean, error?: unknown}} */
@@ -60,7 +62,7 @@ const modelsOf = ({ model, recipes = {} }) => [...new Set([model, ...Object.valu
 /** @param {Station} station @returns {import("./widgets.js").TableRow} */
 function row(station) {
   const { name, member, last } = station;
-  const cells = [h("a", { href: stationLink(name) }, h("b", null, name)), health(station), modelsOf(station).join(", ") || "–", member, last ? [verdictTag(last.result.toLowerCase()), " ", h("time", { class: "small" }, exact(last.time_ms))] : "–"];
+  const cells = [h("a", { href: stationLink(name) }, h("b", null, name)), health(station), modelsOf(station).join(", ") || "–", pairLine(station) ?? member, last ? [verdictTag(last.result.toLowerCase()), " ", h("time", { class: "small" }, exact(last.time_ms))] : "–"];
   return { key: name, cells };
 }
 
@@ -79,10 +81,11 @@ function page(station, list) {
     ),
     trouble(trigger.error ?? list.error),
     // Below the image, so that it holds still while problems come and go.
-    h("div", { key: "top", class: "station-top" }, running && (may("records") ? liveImage(name, station.region) : loginHint(t.liveNeedsLogin)), h("div", { key: "about" }, h("section", { key: "state", class: "panel", "aria-label": t.state }, about(station)), running && timing(station))),
+    h("div", { key: "top", class: "station-top" }, running && (may("records") ? liveImage(station) : loginHint(t.liveNeedsLogin)), h("div", { key: "about" }, h("section", { key: "state", class: "panel", "aria-label": t.state }, about(station)), running && timing(station))),
     problems.length + warnings.length > 0 && h("ul", { key: "problems", class: "panel problems", lang: "en" }, [...problems.map((text) => state("bad", text)), ...warnings.map((text) => state("warn", text))].map((line) => h("li", null, line))),
+    standbyPanel(station, list),
     running && h("div", { key: "panels", class: "station-panels" }, signals(station), imageCheck(station)),
-    parts && lastParts(name, parts),
+    parts && lastParts(station, parts),
   ];
 }
 
@@ -106,8 +109,8 @@ function about({ member, model, recipes = {}, trigger: kind, camera_triggers, co
   ];
 }
 
-/** @param {string} station @param {import("./resource.js").Resource} parts */
-function lastParts(station, { data, error }) {
+/** @param {Station} station @param {import("./resource.js").Resource} parts */
+function lastParts({ name: station, standby }, { data, error }) {
   /** @type {import("./records.js").PartRecord[]} */
   const records = data?.records ?? [];
   return h(
@@ -116,7 +119,7 @@ function lastParts(station, { data, error }) {
     h("div", { class: "toolbar" }, h("h2", null, t.lastParts), h("a", { href: partsLink({ station }) }, t.showParts)),
     trouble(error),
     unreachable(data?.unreachable),
-    h("div", { class: "gallery" }, records.map((record) => tile(record, { station }, true))),
+    h("div", { class: "gallery" }, records.map((record) => tile(record, { station }, true, undefined, Boolean(standby)))),
     data && records.length === 0 && h("div", { class: "empty" }, h("p", null, data.recording ? t.noParts : t.recordingOff), h("details", null, h("summary", null, t.switchRecordingOn), recordingHint())),
   );
 }

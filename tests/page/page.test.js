@@ -342,6 +342,7 @@ test("a machine's card names what only it has, with the remedy", async () => {
   const losses = page.locator(".machine .losses", { hasText: "the only CA host" });
   await losses.getByText(/Only on this machine/).click();
   await losses.getByText(/lineside certs add-host/).waitFor();
+  await shot(page, "redundancy");
 });
 
 test("a cordoned machine takes no work until it is told to", async () => {

@@ -15,7 +15,7 @@ import { ROOT, until } from "./cluster.js";
 
 const { chromium } = createRequire(join(ROOT, "target/page-modules/package.json"))("playwright-core");
 
-const VIEWPORT = { width: 1440, height: 1270 };
+const VIEWPORT = { width: 1440, height: 1585 };
 
 const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking", "--disable-component-update"] });
