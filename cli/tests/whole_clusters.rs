@@ -47,7 +47,7 @@ async fn record_of(link: &str, part: u64) -> Value {
 
 #[test]
 #[ignore = "needs the machine alone"]
-fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
+fn the_demo_loses_its_stations_machine_overflows_and_keeps_parts_coming() {
     let _slot = Slot::shared();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lineside"));
     command.args(["demo", "--seconds", "3", "--json"]).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -62,7 +62,8 @@ fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
     let report: Value = stdout.next().unwrap().unwrap();
 
     let parts = report["station"]["parts"].as_u64().unwrap();
-    assert_eq!(report["station"]["recorded"], parts, "{report:#}");
+    assert_eq!(report["station"]["failures"], json!([]), "{report:#}");
+    assert_ne!(report["station"]["switches"], 0, "{report:#}");
     assert_ne!(report["station"]["nok"], 0, "{report:#}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let later = runtime.block_on(record_of(link, parts + 1));

@@ -79,10 +79,6 @@ impl LocalCluster {
         &self.programs.lineside
     }
 
-    fn role(&self, name: &str) -> Option<Role> {
-        self.home.plan().members.iter().find(|member| member.name == name).map(|member| member.role)
-    }
-
     /// The names of all with this role, in the order of the plan.
     pub fn names(&self, role: Role) -> impl Iterator<Item = &'static str> {
         let members: &'static [Member] = self.home.plan().members;
@@ -140,8 +136,13 @@ impl LocalCluster {
     /// The command line of a member.
     #[must_use]
     pub fn arguments(&self, start: &Start) -> Vec<OsString> {
-        let is_gateway = self.role(start.name) == Some(Role::Gateway);
-        let mut arguments: Vec<OsString> = vec![if is_gateway { "gateway" } else { "node" }.into()];
+        let member = self.home.plan().members.iter().find(|member| member.name == start.name);
+        let (command, has_gateway, has_node) = match member {
+            Some(Member { role: Role::Gateway, .. }) => ("gateway", true, false),
+            Some(Member { has_gateway: true, .. }) => ("up", true, true),
+            Some(_) | None => ("node", false, true),
+        };
+        let mut arguments: Vec<OsString> = vec![command.into()];
         let mut flag = |flag: &str, value: OsString| arguments.extend([flag.into(), value]);
         flag("--config", self.home.settings().into());
         flag("--data-dir", self.home.data(start.name).into());
@@ -153,9 +154,10 @@ impl LocalCluster {
         for seed in &start.seeds {
             flag("--seed", seed.to_string().into());
         }
-        if is_gateway {
+        if has_gateway {
             flag("--http", start.http.to_string().into());
-        } else {
+        }
+        if has_node {
             flag("--models", self.home.models().into());
             flag("--onnxruntime", self.programs.onnxruntime.clone().into());
         }

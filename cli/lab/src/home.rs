@@ -66,6 +66,8 @@ pub struct Member {
     pub name: &'static str,
     /// What it does.
     pub role: Role,
+    /// Whether it serves HTTP, as one that runs a station must.
+    pub has_gateway: bool,
 }
 
 /// A model, carried in the binary so that it works from anywhere.
@@ -85,13 +87,19 @@ impl Member {
     /// A machine that runs models.
     #[must_use]
     pub const fn node(name: &'static str) -> Self {
-        Self { name, role: Role::Node }
+        Self { name, role: Role::Node, has_gateway: false }
+    }
+
+    /// A machine that runs models and serves HTTP, as `lineside up` does.
+    #[must_use]
+    pub const fn up(name: &'static str) -> Self {
+        Self { name, role: Role::Node, has_gateway: true }
     }
 
     /// A machine that serves HTTP.
     #[must_use]
     pub const fn gateway(name: &'static str) -> Self {
-        Self { name, role: Role::Gateway }
+        Self { name, role: Role::Gateway, has_gateway: true }
     }
 }
 
@@ -115,7 +123,7 @@ impl Home {
         let mut home = Self { directory, plan, names: BTreeMap::new() };
         let now = wall_clock();
         let authority = Authority::create(&home.path().join(AUTHORITY_DIRECTORY), plan.cluster, now)?;
-        for Member { name, role } in plan.members {
+        for Member { name, role, .. } in plan.members {
             let node = issue(&authority, *role, name, &home.data(name).join(IDENTITY_DIRECTORY), now)?;
             if *role == Role::Node {
                 home.names.insert(node.to_string(), (*name).to_owned());
@@ -244,7 +252,7 @@ mod tests {
         let client = Identity::load(&home.client()).unwrap();
         assert_eq!(client.role(), Role::Client);
         assert_eq!(Identity::load(&home.admin()).unwrap().role(), Role::Admin);
-        for Member { name, role } in PLAN.members {
+        for Member { name, role, .. } in PLAN.members {
             let member = Identity::load(&home.data(name).join(IDENTITY_DIRECTORY)).unwrap();
             assert_eq!((member.cluster(), member.role(), member.name()), (client.cluster(), *role, *name));
             let is_node = *role == Role::Node;

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //!   Part ──show──> Camera <──HTTP snapshot── station <──Modbus TCP── Plc ──> Reading
+//!                    └──<── station and standby ──Modbus TCP──> RedundantPlc ──> Reading
 //! ```
 
 mod camera;
 mod part;
 mod plc;
+mod redundant_plc;
+mod redundant_program;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,9 +22,13 @@ use crate::{Http, LOOK_EVERY};
 pub use camera::Camera;
 pub use part::{Part, SURFACES};
 pub use plc::{Plc, Reading};
+pub use redundant_plc::RedundantPlc;
 
 /// The station's deadline. It covers a failover on a machine that is busy with a whole cluster.
 const DEADLINE: Duration = Duration::from_secs(10);
+
+/// The PLC's own timeout for a part: a little longer than the station's deadline.
+const PART_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(5));
 
 /// How long a station may take to listen for the PLC and to get its first image.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -29,6 +36,25 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 /// The `[[stations]]` table for this camera and a [`Plc`]. [`station_address`] tells the port that it gets.
 #[must_use]
 pub fn station_settings(name: &str, member: &str, model: &str, camera: &Camera, record: bool) -> String {
+    let trigger = r#"trigger = { kind = "modbus-server", listen = "127.0.0.1:0", allow = ["127.0.0.1"] }"#;
+    format!("{}{trigger}\n", common_settings(name, member, model, camera, record))
+}
+
+/// The `[[stations]]` table of a recorded station with a standby, for this camera and this PLC.
+#[must_use]
+pub fn pair_settings(
+    name: &str,
+    members: [&str; 2],
+    model: &str,
+    camera: &Camera,
+    plc: &RedundantPlc,
+) -> String {
+    let ([member, standby], address) = (members, plc.address());
+    let trigger = format!(r#"trigger = {{ kind = "modbus-client", address = "{address}" }}"#);
+    format!("{}standby = \"{standby}\"\n{trigger}\n", common_settings(name, member, model, camera, true))
+}
+
+fn common_settings(name: &str, member: &str, model: &str, camera: &Camera, record: bool) -> String {
     let (url, deadline) = (camera.url(), DEADLINE.as_secs());
     format!(
         r#"
@@ -39,7 +65,6 @@ model = "{model}"
 camera = "{url}"
 deadline = "{deadline}s"
 record = {record}
-trigger = {{ kind = "modbus-server", listen = "127.0.0.1:0", allow = ["127.0.0.1"] }}
 "#
     )
 }

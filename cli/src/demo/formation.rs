@@ -52,7 +52,7 @@ pub(super) async fn start(
     progress.step("starting three nodes and a gateway");
     let mut seeds = Vec::new();
     for name in NODES.into_iter().chain([GATEWAY]) {
-        cluster.launch(Start { http, mdns, seeds: seeds.clone(), ..Start::new(name) })?;
+        cluster.launch(Start { mdns, seeds: seeds.clone(), ..start_of(name, http) })?;
         if !mdns && seeds.is_empty() {
             cluster.up(name).await?;
             seeds.extend(cluster.addresses(name).map(|addresses| addresses.members));
@@ -78,6 +78,12 @@ pub(super) async fn start(
     Ok(discovery)
 }
 
+/// The station's machines serve HTTP too, but only the gateway does so at `http`.
+fn start_of(name: &'static str, http: SocketAddr) -> Start {
+    let start = Start::new(name);
+    if name == GATEWAY { Start { http, ..start } } else { start }
+}
+
 /// Starts those that do not see all others again, with the first one's address.
 async fn join_by_seed(
     cluster: &mut LocalCluster,
@@ -98,7 +104,7 @@ async fn join_by_seed(
     }
     cluster.stop(&alone).await;
     for name in alone {
-        cluster.launch(Start { http, seeds: vec![seed.members], ..Start::new(name) })?;
+        cluster.launch(Start { seeds: vec![seed.members], ..start_of(name, http) })?;
     }
     cluster.all_up().await
 }

@@ -7,16 +7,15 @@ use super::samples;
 /// The machines that run models.
 pub(super) const NODES: [&str; 3] = ["press", "weld", "paint"];
 pub(super) const GATEWAY: &str = "gateway";
+/// The machine that runs the station, and is killed.
+pub(super) const VICTIM: &str = NODES[1];
+/// The station's standby.
+pub(super) const STANDBY: &str = NODES[0];
 
 /// All of it.
 pub(super) const PLAN: Plan = Plan {
     cluster: "demo",
-    members: &[
-        Member::node(NODES[0]),
-        Member::node(NODES[1]),
-        Member::node(NODES[2]),
-        Member::gateway(GATEWAY),
-    ],
+    members: &[Member::up(NODES[0]), Member::up(NODES[1]), Member::node(NODES[2]), Member::gateway(GATEWAY)],
     models: &samples::MODELS,
     shares: false,
     engine: &[],

@@ -5,7 +5,7 @@
 //!    └─ load ──HTTP and QUIC──> gateway ──> nodes            schedule: when weld is killed and started again
 //!         └─> tally ──> report                             overflow: a second site answers what is too much
 //!                                                          pipeline: trays get their verdicts
-//!  camera, PLC <──> station on the gateway ──> records       station: each part has its verdict and its record
+//!  camera, PLC <──> station on weld, standby on press        station: each part has its verdict and its record
 //! ```
 
 mod formation;
@@ -29,7 +29,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
 use lineside_client::Client;
 use lineside_lab::{LOOK_EVERY, LocalCluster, Plan, Stage, Stop, broken_off, serving};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -41,7 +40,7 @@ use crate::{
     output::{self, Progress},
 };
 use formation::Discovery;
-use home::{GATEWAY, NODES, PLAN};
+use home::{GATEWAY, NODES, PLAN, STANDBY, VICTIM};
 use load::Load;
 use overflow::Overflow;
 use pipeline::Inspections;
@@ -50,9 +49,6 @@ use schedule::Schedule;
 use station::{Line, Shift};
 
 pub(crate) use schedule::{SECONDS_MAX, SECONDS_MIN};
-
-/// The node that is killed.
-const VICTIM: &str = NODES[1];
 
 /// How long a node that was started again may take until it answers.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
@@ -132,10 +128,11 @@ async fn show(
     progress.stage(format_args!("HTTP on http://{http}, members on {gateway} (QUIC)"));
     let client = Client::connect(cluster.home().client(), [gateway]).await;
     let client = client.or_fail(Exit::Failure, "the client library cannot connect", "")?;
-    line.connect(http).await.or_fail(Exit::Failure, "the simulated PLC cannot connect", "")?;
+    line.start(http).await.or_fail(Exit::Failure, "the station and its standby are not ready", "")?;
+    progress.stage(format_args!("a station runs on {VICTIM}, with {STANDBY} as its standby"));
     let load = Load::start(http, &client, cluster.home().names());
     let start = Instant::now();
-    progress.stage("sending images and vibration data over HTTP and QUIC, while a PLC triggers a station");
+    progress.stage("sending images and vibration data over HTTP and QUIC, while a PLC triggers the station");
     let enough = CancellationToken::new();
     let (loss, shift) = tokio::join!(
         async {
@@ -257,13 +254,13 @@ async fn stay(cluster: &mut LocalCluster, line: &mut Line, stop: &mut Stop, prog
         }
         Err(error) => progress.stage(format_args!("there is no login link: {error:#}")),
     }
-    let mut running = pin!(line.keep_running().fuse());
+    let mut running = pin!(line.keep_running());
     let mut known = Vec::new();
     loop {
         tokio::select! {
             biased;
             () = stop.asked() => return,
-            error = &mut running => progress.stage(format_args!("the line has stopped: {error:#}")),
+            never = &mut running => match never {},
             () = sleep(STEP_EVERY) => {}
         }
         for line in cluster.newly_ended(&mut known) {

@@ -246,17 +246,17 @@ impl Report {
         table
     }
 
-    /// Three lines of results. If anything has failed, the whole report.
+    /// Four lines of results. If anything has failed, the whole report.
     pub(super) fn brief(&self) -> String {
         if !self.is_clean() {
             return self.to_string();
         }
-        let (requests, node, Shift { parts, ok, nok, .. }) =
-            (self.tally.requests(), self.loss.node, &self.station);
-        let overflow = self.overflow.requests;
+        let (requests, node, Shift { ok, nok, .. }) = (self.tally.requests(), self.loss.node, &self.station);
+        let (overflow, trays, takeover) = (self.overflow.requests, ok + nok, self.station.takeover());
         format!(
             "\n{requests} requests got their right response, though the node {node} was killed meanwhile\n\
-             {parts} trays got their right verdict and record, from a camera to a PLC: {ok} OK, {nok} NOK\n\
+             {trays} trays got their right verdict, from a camera to a PLC: {ok} OK, {nok} NOK\n\
+             {takeover}\n\
              {overflow} requests at once overflowed to a second site, and none failed\n"
         )
     }
@@ -404,7 +404,15 @@ mod tests {
                 }],
                 failures: Vec::new(),
             },
-            station: Shift { parts: 9, ok: 8, nok: 1, recorded: 9, failures: Vec::new() },
+            station: Shift {
+                parts: 10,
+                ok: 8,
+                nok: 1,
+                rejected: 1,
+                switches: 1,
+                recorded: 9,
+                ..Shift::default()
+            },
             places: Places {
                 program: "/opt/line side/lineside".into(),
                 http: loopback(8080),
@@ -461,9 +469,9 @@ mod tests {
     }
 
     #[test]
-    fn the_brief_report_has_three_lines_and_hides_no_failure() {
+    fn the_brief_report_has_four_lines_and_hides_no_failure() {
         let mut report = report(true);
-        assert_eq!(report.brief().trim().lines().count(), 3);
+        assert_eq!(report.brief().trim().lines().count(), 4);
         report.pipeline.failures.push("good.png is OK, not NOK".into());
         assert_eq!(report.brief(), report.to_string());
     }

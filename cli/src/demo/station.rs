@@ -1,11 +1,11 @@
-//! A station inspects the trays of a simulated line. Each verdict and each record is compared with its part.
+//! A station and its standby inspect the trays of a simulated line. Each verdict and record is compared with its part.
 
-use std::{fmt, fs, io, io::Write as _, net::SocketAddr, time::Duration};
+use std::{convert::Infallible, fmt, fs, io, io::Write as _, net::SocketAddr, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use lineside_lab::{
     Home, Http, LOOK_EVERY,
-    line::{Camera, Part, Plc, Reading, station_address, station_settings},
+    line::{Camera, Part, Reading, RedundantPlc, pair_settings},
     trays::PIPELINE,
 };
 use serde::Serialize;
@@ -13,26 +13,29 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::home::GATEWAY;
+use super::home::{STANDBY, VICTIM};
 
 const STATION: &str = "tray-check";
+
+/// In the order of their blocks in the PLC.
+const MEMBERS: [&str; 2] = [VICTIM, STANDBY];
 
 /// Every image is kept, so that the gallery has no gaps. The temporary directory may be in memory.
 const RECORDS: &str = "\n[records]\nbytes_max = \"64MiB\"\nok_image_share = 1.0\n";
 
-/// The PLC's scan time.
-const POLL: Duration = Duration::from_millis(10);
 /// The time between two parts.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the last record may take to be written.
 const RECORDED_WITHIN: Duration = Duration::from_secs(20);
+/// The last parts of a killed member that may lack their record. It writes every 200 ms, and a busy disk takes longer.
+const UNWRITTEN_MAX: usize = 8;
 /// Failures that are reported one by one.
 const FAILURES_MAX: usize = 5;
 
 /// The camera and the PLC.
 pub(super) struct Line {
     camera: Camera,
-    plc: Option<Plc>,
+    plc: RedundantPlc,
     /// The number of the last part.
     number: u16,
 }
@@ -45,88 +48,118 @@ pub(super) struct Shift {
     pub(super) ok: u64,
     /// Bad parts that failed.
     pub(super) nok: u64,
-    /// Parts with exactly one record, which describes them.
+    /// Parts that the PLC rejected because they were open at a switch.
+    pub(super) rejected: u64,
+    /// How often the PLC changed from one member to the other.
+    pub(super) switches: u64,
+    /// Parts with a verdict and exactly one record, which describes them.
     pub(super) recorded: u64,
+    /// Parts whose records were not yet on disk when their member was killed.
+    pub(super) unwritten: u64,
     /// What went wrong first.
     pub(super) failures: Vec<String>,
+    /// For each part, the member whose result it got.
+    #[serde(skip)]
+    pub(super) members: Vec<Option<&'static str>>,
 }
 
 impl Line {
-    /// Starts the camera, and adds the station to the settings in `home`.
+    /// Starts the camera and the PLC, and adds the station to the settings in `home`.
     pub(super) async fn install(home: &Home) -> io::Result<Self> {
-        let camera = Camera::start().await?;
-        let settings = station_settings(STATION, GATEWAY, PIPELINE.name, &camera, true) + RECORDS;
+        let (camera, plc) = (Camera::start().await?, RedundantPlc::start().await?);
+        let settings = pair_settings(STATION, MEMBERS, PIPELINE.name, &camera, &plc) + RECORDS;
         fs::File::options().append(true).open(home.settings())?.write_all(settings.as_bytes())?;
-        Ok(Self { camera, plc: None, number: 0 })
+        Ok(Self { camera, plc, number: 0 })
     }
 
-    /// Connects the PLC, once the station is ready.
-    pub(super) async fn connect(&mut self, gateway: SocketAddr) -> anyhow::Result<()> {
-        let address = station_address(&mut Http::new(gateway), STATION).await?;
-        self.plc = Some(Plc::connect(address, POLL).await?);
+    /// Starts the PLC's program, once both members can inspect.
+    pub(super) async fn start(&mut self, gateway: SocketAddr) -> anyhow::Result<()> {
+        if self.plc.run().await.is_err() {
+            bail!("{}", Http::new(gateway).get("/v1/stations").await?.text());
+        }
         Ok(())
     }
 
-    /// Sends parts until `enough` is cancelled or the PLC loses the station.
+    /// Sends parts until `enough` is cancelled.
     pub(super) async fn run(&mut self, enough: &CancellationToken) -> Shift {
         let mut shift = Shift::default();
         // However slow the machine is, a bad part has to come by.
         while !enough.is_cancelled() || (shift.nok == 0 && shift.failures.is_empty()) {
-            shift.parts += 1;
-            match self.next().await {
-                Ok((part, reading)) => shift.count(&part, reading),
-                Err(error) => {
-                    shift.fail(format!("part {}: {error:#}", self.number));
-                    break;
-                }
-            }
+            let (part, result) = self.next().await;
+            shift.count(&part, result, self.plc.switches());
         }
         shift
     }
 
-    /// Sends parts until the PLC loses the station, and returns why it did.
-    pub(super) async fn keep_running(&mut self) -> anyhow::Error {
+    /// Sends parts until it is dropped.
+    pub(super) async fn keep_running(&mut self) -> Infallible {
         loop {
-            if let Err(error) = self.next().await {
-                return error;
-            }
+            self.next().await;
         }
     }
 
-    async fn next(&mut self) -> anyhow::Result<(Part, Reading)> {
+    async fn next(&mut self) -> (Part, Option<(&'static str, Reading)>) {
         sleep(PAUSE).await;
         // 0 is no part number.
         self.number = self.number.checked_add(1).unwrap_or(1);
         let part = Part::new(self.number);
         self.camera.show(&part);
-        let plc = self.plc.as_mut().context("the PLC is not connected")?;
-        let reading = plc.inspect(part.number).await.context("the PLC lost the station")?;
-        Ok((part, reading))
+        let result = self.plc.inspect(part.number).await;
+        (part, result.map(|(block, reading)| (MEMBERS[block], reading)))
     }
 }
 
 impl Shift {
-    /// Returns whether every part got its verdict and its record.
+    /// Returns whether the standby took over, and every part got its verdict and its record, but for that moment.
     pub(super) fn is_clean(&self) -> bool {
-        self.parts > 0 && self.ok + self.nok == self.parts && self.recorded == self.parts
+        let judged = self.ok + self.nok;
+        let is_complete = judged + self.rejected == self.parts && self.recorded + self.unwritten == judged;
+        self.switches > 0 && is_complete && self.failures.is_empty()
+    }
+
+    /// The takeover and what it cost, in one line.
+    pub(super) fn takeover(&self) -> String {
+        let Self { rejected, unwritten, switches, .. } = self;
+        if *switches == 0 {
+            return format!("the standby on {STANDBY} never took the station over");
+        }
+        format!(
+            "the standby on {STANDBY} took the station over from {VICTIM}: trays rejected meanwhile {rejected}, \
+             records lost {unwritten}"
+        )
     }
 
     /// Reads the station's records with an API key, and compares them with the parts.
     pub(super) async fn check_records(&mut self, gateway: SocketAddr, key: &str) {
         let mut http = Http::new(gateway);
         let until = Instant::now() + RECORDED_WITHIN;
+        let last = self.members.iter().rposition(Option::is_some).map(|index| index + 1);
+        let has_last = |found: &[Value]| {
+            last.is_none() || found.iter().any(|record| part_number(record).map(usize::from) == last)
+        };
         loop {
-            match records(&mut http, key).await {
-                Ok(found) if (found.len() as u64) < self.parts && Instant::now() < until => {
-                    sleep(LOOK_EVERY).await;
-                }
-                Ok(found) => return self.count_records(&found),
-                Err(error) => return self.fail(format!("the records cannot be read: {error:#}")),
+            let (found, is_late) = (records(&mut http, key).await, until <= Instant::now());
+            match found {
+                Ok(found) if is_late || has_last(&found) => return self.count_records(&found),
+                Err(error) if is_late => return self.fail(format!("the records cannot be read: {error:#}")),
+                Ok(_) | Err(_) => sleep(LOOK_EVERY).await,
             }
         }
     }
 
-    fn count(&mut self, part: &Part, reading: Reading) {
+    /// Counts a part, after which the PLC has made so many `switches`.
+    fn count(&mut self, part: &Part, result: Option<(&'static str, Reading)>, switches: u64) {
+        let has_switched = self.switches < switches;
+        (self.parts, self.switches) = (self.parts + 1, switches);
+        self.members.push(result.map(|(member, _)| member));
+        let Some((_, reading)) = result else {
+            if has_switched {
+                self.rejected += 1;
+            } else {
+                self.fail(format!("part {} got no result", part.number));
+            }
+            return;
+        };
         let Reading { result, error_code, .. } = reading;
         match (result, part.is_good()) {
             _ if reading.part != part.number => {
@@ -143,15 +176,20 @@ impl Shift {
     }
 
     fn count_records(&mut self, records: &[Value]) {
-        let number = |record: &Value| record["part"].as_str()?.parse::<u16>().ok();
-        let mut records: Vec<_> = records.iter().map(|record| (number(record), record)).collect();
+        let mut records: Vec<_> = records.iter().map(|record| (part_number(record), record)).collect();
         records.sort_by_key(|(number, _)| *number);
-        for part in (1..=u16::MAX).take(self.parts as usize).map(Part::new) {
-            let first = records.partition_point(|(number, _)| *number < Some(part.number));
-            let own = records[first..].iter().take_while(|(number, _)| *number == Some(part.number));
-            match check_record(&part, &own.map(|(_, record)| *record).collect::<Vec<_>>()) {
+        for (index, number) in (1..=u16::MAX).take(self.members.len()).enumerate() {
+            // A rejected part may have a record or none: its member may have finished it unheard.
+            let Some(member) = self.members[index] else { continue };
+            let first = records.partition_point(|(other, _)| *other < Some(number));
+            let own = records[first..].iter().take_while(|(other, _)| *other == Some(number));
+            let own: Vec<_> = own.map(|(_, record)| *record).collect();
+            let mut following = self.members[index + 1..].iter().take(UNWRITTEN_MAX);
+            let was_killed = member == VICTIM && following.any(|next| *next != Some(VICTIM));
+            match check_record(&Part::new(number), member, &own) {
                 Ok(()) => self.recorded += 1,
-                Err(error) => self.fail(format!("part {}: {error}", part.number)),
+                Err(_) if own.is_empty() && was_killed => self.unwritten += 1,
+                Err(error) => self.fail(format!("part {number}: {error}")),
             }
         }
     }
@@ -165,7 +203,7 @@ impl Shift {
 
 impl fmt::Display for Shift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { parts, ok, nok, recorded, failures } = self;
+        let Self { parts, ok, nok, recorded, failures, .. } = self;
         let head = if self.is_clean() { "station" } else { "THE STATION FAILED:" };
         writeln!(
             f,
@@ -173,13 +211,19 @@ impl fmt::Display for Shift {
              {recorded} records",
             ok + nok
         )?;
+        writeln!(f, "{}", self.takeover())?;
         failures.iter().try_for_each(|failure| writeln!(f, "  {failure}"))
     }
 }
 
-/// Checks that a part has one record, with its verdict and with the labels of its own pieces.
-fn check_record(part: &Part, records: &[&Value]) -> anyhow::Result<()> {
+fn part_number(record: &Value) -> Option<u16> {
+    record["part"].as_str()?.parse().ok()
+}
+
+/// Checks that a part has one record, with its member, its verdict and the labels of its own pieces.
+fn check_record(part: &Part, member: &str, records: &[&Value]) -> anyhow::Result<()> {
     let [record] = records else { bail!("it has {} records", records.len()) };
+    ensure!(record["member"] == member, "its record names {}, not {member}", record["member"]);
     let verdict = if part.is_good() { "ok" } else { "nok" };
     ensure!(record["verdict"] == verdict, "its record says {}, not {verdict}", record["verdict"]);
     let boxes = record["prediction"]["boxes"].as_array().into_iter().flatten();
@@ -192,7 +236,7 @@ fn check_record(part: &Part, records: &[&Value]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All records of the station.
+/// All records of the station, from both members.
 async fn records(http: &mut Http, key: &str) -> anyhow::Result<Vec<Value>> {
     let (mut records, mut cursor) = (Vec::new(), String::new());
     loop {
@@ -200,6 +244,8 @@ async fn records(http: &mut Http, key: &str) -> anyhow::Result<Vec<Value>> {
         let response = http.get_with(&path, &[("x-api-key", key)]).await?;
         ensure!(response.status == 200, "{}: {}", response.status, response.text());
         let mut page: Value = serde_json::from_slice(&response.body)?;
+        let missing = &page["unreachable"];
+        ensure!(missing.get(0).is_none(), "those of {missing} are missing");
         records.append(page["records"].as_array_mut().context("the response has no records")?);
         let Some(next) = page["next"].as_str() else { return Ok(records) };
         cursor = format!("&cursor={next}");
@@ -212,57 +258,64 @@ mod tests {
 
     use super::*;
 
-    const PARTS: u16 = 8;
+    const PARTS: u16 = 16;
+    /// The part that is open when the first member is killed.
+    const OPEN: u16 = 8;
 
-    fn reading(part: &Part) -> Reading {
-        let result = if part.is_good() { Reading::OK } else { Reading::NOK };
-        Reading { result, part: part.number, error_code: 0, elapsed: Duration::ZERO }
-    }
+    type Verdict = Option<(&'static str, Reading)>;
 
-    fn record(part: &Part) -> Value {
+    fn record(part: &Part, member: &str) -> Value {
         let found = |label| json!({"results": {"surface": {"labels": [{"label": label}]}}});
         json!({
             "part": part.number.to_string(),
+            "member": member,
             "verdict": if part.is_good() { "ok" } else { "nok" },
             "prediction": {"boxes": part.labels.iter().map(found).collect::<Vec<_>>()},
         })
     }
 
-    /// A shift in which `spoil` changes the reading and the records of the bad part.
-    fn shift(spoil: impl Fn(&mut Reading, &mut Vec<Value>)) -> Shift {
-        let mut shift = Shift { parts: PARTS.into(), ..Shift::default() };
-        let mut records = Vec::new();
-        for part in (1..=PARTS).rev().map(Part::new) {
-            let (mut reading, mut own) = (reading(&part), vec![record(&part)]);
-            if !part.is_good() {
-                spoil(&mut reading, &mut own);
+    /// A shift with a takeover, in which `spoil` changes the result and the records of the part `spoiled`.
+    fn shift(spoiled: u16, spoil: impl Fn(&mut Verdict, &mut Vec<Value>)) -> Shift {
+        let (mut shift, mut records) = (Shift::default(), Vec::new());
+        for part in (1..=PARTS).map(Part::new) {
+            let member = if part.number < OPEN { VICTIM } else { STANDBY };
+            let result = if part.is_good() { Reading::OK } else { Reading::NOK };
+            let reading = Reading { result, part: part.number, error_code: 0, elapsed: Duration::ZERO };
+            let mut result = (part.number != OPEN).then_some((member, reading));
+            let mut own: Vec<_> = result.iter().map(|_| record(&part, member)).collect();
+            if part.number == spoiled {
+                spoil(&mut result, &mut own);
             }
-            shift.count(&part, reading);
+            shift.count(&part, result, (part.number >= OPEN).into());
             records.append(&mut own);
         }
+        records.reverse();
         shift.count_records(&records);
         shift
     }
 
     #[test]
-    fn right_verdicts_and_records_are_one_line() {
-        assert_eq!(
-            shift(|_, _| {}).to_string(),
-            "station tray-check meanwhile inspected 8 trays for a PLC: 8 correct verdicts (7 OK, 1 NOK), 8 records\n"
-        );
-        assert!(!Shift::default().is_clean());
+    fn a_takeover_may_cost_the_open_part_and_the_last_records() {
+        let shift = shift(OPEN - 1, |_, records| records.clear());
+        assert!(shift.is_clean(), "{shift}");
+        assert_eq!((shift.ok + shift.nok, shift.recorded), (15, 14));
+        assert!(shift.to_string().contains("from weld: trays rejected meanwhile 1, records lost 1"));
+        assert!(!Shift { switches: 0, ..shift }.is_clean());
     }
 
     #[test]
     fn every_wrong_verdict_or_record_is_a_named_failure() {
+        let bad = (OPEN + 1..=PARTS).find(|number| !Part::new(*number).is_good()).unwrap();
         let shifts = [
-            (shift(|reading, _| reading.result = Reading::OK), "got result 1"),
-            (shift(|reading, _| reading.result = Reading::ERROR), "got result 3"),
-            (shift(|reading, _| reading.part = 99), "the result of part 99"),
-            (shift(|_, records| records.clear()), "it has 0 records"),
-            (shift(|_, records| records.push(records[0].clone())), "it has 2 records"),
-            (shift(|_, records| records[0]["verdict"] = "ok".into()), "says \"ok\", not nok"),
-            (shift(|_, records| records[0]["prediction"] = Value::Null), "its record shows []"),
+            (shift(bad, |result, _| result.as_mut().unwrap().1.result = Reading::OK), "got result 1"),
+            (shift(bad, |result, _| result.as_mut().unwrap().1.result = Reading::ERROR), "got result 3"),
+            (shift(bad, |result, _| result.as_mut().unwrap().1.part = 99), "the result of part 99"),
+            (shift(bad, |result, _| *result = None), "got no result"),
+            (shift(bad, |_, records| records.clear()), "it has 0 records"),
+            (shift(bad, |_, records| records.push(records[0].clone())), "it has 2 records"),
+            (shift(bad, |_, records| records[0]["verdict"] = "ok".into()), "says \"ok\", not nok"),
+            (shift(bad, |_, records| records[0]["member"] = VICTIM.into()), "names \"weld\", not press"),
+            (shift(bad, |_, records| records[0]["prediction"] = Value::Null), "its record shows []"),
         ];
         for (shift, failure) in shifts {
             let text = shift.to_string();

@@ -17,7 +17,7 @@ use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{Part, part::empty_tray};
 
-/// Connections at once. A station needs one.
+/// Connections at once. A station needs one, and so does its standby.
 const CONNECTIONS_MAX: usize = 8;
 
 /// A running camera. It stops when it is dropped.

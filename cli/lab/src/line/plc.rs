@@ -8,10 +8,7 @@ use tokio::{
 };
 use tokio_modbus::client::{Context, Reader as _, Writer as _, tcp};
 
-use super::DEADLINE;
-
-/// The PLC's own timeout for a part: a little longer than the station's deadline.
-const PART_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(5));
+use super::PART_TIMEOUT;
 
 /// The address of trigger, acknowledge and part number.
 const PLC_REGISTERS: u16 = 0;
