@@ -120,6 +120,11 @@ station *args="":
     cargo test --workspace --no-run --quiet
     LINESIDE_STATION_TRIGGERS=2000 LINESIDE_STATION_PARTS=500 tests/station/run {{args}}
 
+# A station and its standby in network namespaces, while the active member fails. Needs root. Arguments go to pytest.
+standby *args="":
+    cargo test --workspace --no-run --quiet
+    tests/standby/run {{args}}
+
 # The programs of deploy/plc, scan by scan against stations. Arguments go to pytest.
 plc *args="":
     cargo test --workspace --no-run --quiet

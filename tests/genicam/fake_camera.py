@@ -53,7 +53,7 @@ def pixels(bits, width, height, form):
 class Host:
     """Runs in the camera's process."""
 
-    def __init__(self):
+    def __init__(self, address):
         self.aravis = ctypes.CDLL("libaravis-0.8.so.0")
         self.bits, self.loss, self.frames = 0, 0.0, queue.SimpleQueue()
         plain = c_void_p(self.call("arv_fake_camera_new", b"plain"))
@@ -66,7 +66,7 @@ class Host:
         with tempfile.NamedTemporaryFile("w") as file:
             file.write(description.replace('<EnumEntry Name="Mono16"', entries + '<EnumEntry Name="Mono16"'))
             file.flush()
-            self.server = c_void_p(self.call("arv_gv_fake_camera_new_full", b"127.0.0.1", b"GV01", file.name.encode()))
+            self.server = c_void_p(self.call("arv_gv_fake_camera_new_full", address.encode(), b"GV01", file.name.encode()))
         self.camera = c_void_p(self.call("arv_gv_fake_camera_get_fake_camera", self.server))
         self.callback = ctypes.CFUNCTYPE(None, c_void_p, c_void_p, c_uint32, c_uint32, c_uint32)(self.fill)
         self.call("arv_fake_camera_set_fill_pattern", self.camera, self.callback, None)
@@ -103,18 +103,21 @@ class Host:
         self.call("arv_fake_camera_write_register", self.camera, address, value)
 
 
-def serve(pipe):
-    host = Host()
+def serve(pipe, address):
+    host = Host(address)
     while True:
         name, arguments = pipe.recv()
         pipe.send(getattr(host, name)(*arguments))
 
 
 class FakeCamera:
+    def __init__(self, address="127.0.0.1"):
+        self.address = address
+
     def start(self):
         context = multiprocessing.get_context("spawn")
         self.pipe, theirs = context.Pipe()
-        self.process = context.Process(target=serve, args=[theirs], daemon=True)
+        self.process = context.Process(target=serve, args=[theirs, self.address], daemon=True)
         self.process.start()
         theirs.close()
         self.show(Part(0))

@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 from urllib.parse import quote
 from urllib.request import parse_http_list, parse_keqv_list
 
@@ -28,17 +29,22 @@ LOGIN = f"{USER}:{quote(PASSWORD)}@"
 class WebCamera(ThreadingHTTPServer):
     """`/snapshot` asks for Digest, and `/stream` for Basic. Each value of the query has a scene of its own."""
 
-    def __init__(self, qop="auth", algorithm="MD5", tls=None):
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, qop="auth", algorithm="MD5", tls=None, host="127.0.0.1"):
+        super().__init__((host, 0), Handler)
         self.scenes, self.nonce, self.qop, self.algorithm, self.rejected = {}, "first", qop, algorithm, 0
-        self.scheme = "https" if tls else "http"
+        self.scheme, self.host = "https" if tls else "http", host
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
+    def server_bind(self):
+        # HTTPServer would ask the DNS for its own name.
+        TCPServer.server_bind(self)
+        self.server_port = self.server_address[1]
+
     def url(self, path, scene, login=""):
         self.scenes[scene] = Scene()
-        return f"{self.scheme}://{login}127.0.0.1:{self.server_port}/{path}?{scene}"
+        return f"{self.scheme}://{login}{self.host}:{self.server_port}/{path}?{scene}"
 
     def __exit__(self, *_):
         self.shutdown()

@@ -66,8 +66,8 @@ class Line(Member):
         return self.wait_until(lambda: (result := self.trigger(name))["result"] != "error" and verdict(result))
 
 
-def join(line, name, models):
-    node = Member(line.data_dir.parent, name, role="node", models=models, binary=PROGRAM)
+def join(line, name, models, role="node"):
+    node = Member(line.data_dir.parent, name, role=role, models=models, binary=PROGRAM)
     node.join_token = line.command("token", "create")["token"]
     return node
 

@@ -1,4 +1,4 @@
-"""A Logix controller and a Siemens PLC in software, each with a client as its program."""
+"""A Logix controller, a Siemens PLC and a Modbus server in software, each with a client as its program."""
 
 import socket
 import struct
@@ -8,6 +8,7 @@ from typing import Any
 import pylogix
 import snap7
 from harness import TIMEOUT_S, Process, free_port, wait_until
+from pymodbus.client import ModbusTcpClient
 
 WORDS = 64
 RECIPE, RESULT_RECIPE, PART_ID = 3, 9, 22
@@ -16,8 +17,16 @@ S7_SERVER = """
 import signal, sys, snap7
 server = snap7.server.Server(log=False)
 server.register_area(snap7.type.SrvArea.DB, 7, bytearray(2 * int(sys.argv[2])))
-server.start_to("127.0.0.1", int(sys.argv[1]))
+server.start_to(sys.argv[3], int(sys.argv[1]))
 signal.pause()
+"""
+
+MODBUS_SERVER = """
+import sys
+from pymodbus.server import StartTcpServer
+from pymodbus.simulator import DataType, SimData, SimDevice
+registers = SimData(0, count=int(sys.argv[2]), values=0, datatype=DataType.REGISTERS)
+StartTcpServer(SimDevice(1, [registers]), address=(sys.argv[3], int(sys.argv[1])))
 """
 
 
@@ -29,13 +38,13 @@ class SoftPlc(Process):
     read: Any
     write: Any
 
-    def __init__(self, home):
+    def __init__(self, home, host="127.0.0.1"):
         super().__init__(home / f"{type(self).__name__}.log")
-        self.port = free_port()
+        self.host, self.port = host, free_port()
 
     def is_ready(self):
         with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+            return probe.connect_ex((self.host, self.port)) == 0
 
     def start(self):
         super().start()
@@ -58,14 +67,14 @@ class Logix(SoftPlc):
 
     def command_line(self):
         tags = [f"Line=INT[{WORDS}]", f"Wide=DINT[{WORDS}]"]
-        flags = ["--no-config", "--no-udp", "--route-path", '"1/0"', "--address", f"127.0.0.1:{self.port}"]
+        flags = ["--no-config", "--no-udp", "--route-path", '"1/0"', "--address", f"{self.host}:{self.port}"]
         return [sys.executable, "-m", "cpppo.server.enip", *flags, *tags]
 
     def trigger(self, **keys):
-        return {"kind": "ethernet-ip", "address": f"127.0.0.1:{self.port}", "tag": "Line", "timeout": "30s", **keys}
+        return {"kind": "ethernet-ip", "address": f"{self.host}:{self.port}", "tag": "Line", "timeout": "30s", **keys}
 
     def connect(self):
-        return pylogix.PLC("127.0.0.1", port=self.port, timeout=TIMEOUT_S)
+        return pylogix.PLC(self.host, port=self.port, timeout=TIMEOUT_S)
 
     def read(self):
         response = self.client.Read("Line[0]", WORDS)
@@ -81,14 +90,14 @@ class S7(SoftPlc):
     order = ">"
 
     def command_line(self):
-        return [sys.executable, "-c", S7_SERVER, str(self.port), str(WORDS)]
+        return [sys.executable, "-c", S7_SERVER, str(self.port), str(WORDS), self.host]
 
     def trigger(self, **keys):
-        return {"kind": "s7", "address": f"127.0.0.1:{self.port}", "db": 7, "timeout": "30s", **keys}
+        return {"kind": "s7", "address": f"{self.host}:{self.port}", "db": 7, "timeout": "30s", **keys}
 
     def connect(self):
         client = snap7.Client()
-        client.connect("127.0.0.1", 0, 1, self.port)
+        client.connect(self.host, 0, 1, self.port)
         return client
 
     def read(self):
@@ -96,3 +105,22 @@ class S7(SoftPlc):
 
     def write(self, at, *values):
         self.client.db_write(7, 2 * at, bytearray(struct.pack(f">{len(values)}H", *values)))
+
+
+class Modbus(SoftPlc):
+    order = ">"
+
+    def command_line(self):
+        return [sys.executable, "-c", MODBUS_SERVER, str(self.port), str(WORDS), self.host]
+
+    def trigger(self, **keys):
+        return {"kind": "modbus-client", "address": f"{self.host}:{self.port}", "timeout": "30s", **keys}
+
+    def connect(self):
+        return ModbusTcpClient(self.host, port=self.port, timeout=TIMEOUT_S, retries=0)
+
+    def read(self):
+        return self.client.read_holding_registers(0, count=WORDS).registers
+
+    def write(self, at, *values):
+        assert not self.client.write_registers(at, list(values)).isError()

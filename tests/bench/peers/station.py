@@ -17,8 +17,8 @@ from typing import Any
 import numpy as np
 from cameras import LOGIN, WebCamera
 from fake_camera import SENSOR_WIDTH, URL, FakeCamera
-from harness import free_port, request
-from line import PART, READY, RESULT, RESULT_PART, TRIGGER, Line, Plc, PlcServer, modbus_client, station
+from harness import Member, free_port, request
+from line import PART, PROGRAM, READY, RESULT, RESULT_PART, TRIGGER, Line, Plc, PlcServer, modbus_client, serves, station
 from parts import Part, Scene, write_model
 from plcs import S7, Logix
 
@@ -31,6 +31,8 @@ FIRST_NUMBER = 20_000
 SENSOR = (2448, 2048)
 # The web UI's pause between two live images.
 LIVE_PAUSE_S = 0.2
+# The offset at which the PLC selects a block.
+SELECTED = 4
 
 
 @dataclass(frozen=True)
@@ -113,7 +115,28 @@ def show(name: str, values: Any) -> None:
     print(f"  {name:<22} p50 {median:6.2f} ms  p99 {p99:6.2f} ms  max {most:6.2f} ms", flush=True)
 
 
-def protocol(home: Path, models: Path, family: Callable[[Path], Any], parts: int, is_watched: bool = False) -> None:
+@contextlib.contextmanager
+def alone(home: Path, models: Path, table: str) -> Iterator[Any]:
+    with Line(home, [table], models=models) as line:
+        yield line
+
+
+@contextlib.contextmanager
+def with_standby(home: Path, models: Path, table: str) -> Iterator[Any]:
+    with Line(home, [], models=models) as line:
+        standby = Member(home, "weld", models=models, binary=PROGRAM)
+        standby.join_token = line.command("token", "create")["token"]
+        with standby:
+            line.wait_until(lambda: all(serves(at, name, ["reader"]) for at in [line, standby] for name in ["line", "weld"]))
+            (home / "pushed.toml").write_text(table)
+            line.command("config", "push", home / "pushed.toml")
+            line.wait_until(lambda: line.station("belt").get("standby", {}).get("ready"))
+            yield line
+
+
+def protocol(
+    home: Path, models: Path, family: Callable[[Path], Any], parts: int, is_watched: bool = False, has_standby: bool = False
+) -> None:
     def wait_for(condition: Callable[[list[int]], object]) -> list[int]:
         for _ in range(1000):
             time.sleep(PAUSE_S)
@@ -127,8 +150,13 @@ def protocol(home: Path, models: Path, family: Callable[[Path], Any], parts: int
     with family(home) as plc, WebCamera() as web, socket.create_server(("127.0.0.1", port := free_port())) as listener:
         processes.Process(target=relay, args=[listener, plc.port, theirs], daemon=True).start()
         trigger = plc.trigger() | {"address": f"127.0.0.1:{port}", "poll": f"{POLL_MS}ms"}
-        totals = {}
-        with Line(home, [station("belt", web.url("snapshot", "belt", LOGIN), trigger, record=True)], models=models) as line:
+        totals, keys = {}, {}
+        if has_standby:
+            # The relay times only the active member.
+            trigger["standby_address"], keys["standby"] = f"127.0.0.1:{plc.port}", "weld"
+            plc.write(SELECTED, 1)
+        table = station("belt", web.url("snapshot", "belt", LOGIN), trigger, record=True, **keys)
+        with (with_standby if has_standby else alone)(home, models, table) as line:
             line.wait_for_models(["reader"])
             line.wait_for_camera("belt")
             if is_watched:
@@ -150,8 +178,10 @@ def protocol(home: Path, models: Path, family: Callable[[Path], Any], parts: int
                 viewer.terminate()
                 assert images.value > parts / 4, "the live view had no images"
         log = ours.recv()
-    times = [added_ms(log, plc.order, number, total, family is modbus) for number, total in totals.items()][WARM_UP:]
-    print(f"{parts} triggers with kind = {trigger['kind']}" + (f", beside {images.value} live images" if is_watched else ""))
+    is_atomic = trigger["kind"] == "modbus-client"
+    times = [added_ms(log, plc.order, number, total, is_atomic) for number, total in totals.items()][WARM_UP:]
+    beside = f", beside {images.value} live images" if is_watched else ", with a standby" if has_standby else ""
+    print(f"{parts} triggers with kind = {trigger['kind']}{beside}")
     show("added", [added for added, _ in times])
     show("the PLC's responses", [peer for _, peer in times])
 

@@ -77,6 +77,15 @@ class Lan:
         self.switch.ip(f"link set to-{name} {'up' if is_plugged else 'down'}")
 
     @contextlib.contextmanager
+    def cut(self, *names: str) -> Iterator[None]:
+        """The switch drops all packets among these machines, and no others."""
+        self.switch.ip(*(f"link set to-{name} type bridge_slave isolated on" for name in names))
+        try:
+            yield
+        finally:
+            self.switch.ip(*(f"link set to-{name} type bridge_slave isolated off" for name in names))
+
+    @contextlib.contextmanager
     def listen(self) -> Iterator[socket.socket]:
         """A socket of this process that the machines can reach."""
         with self.switch.network():

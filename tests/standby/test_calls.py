@@ -1,0 +1,113 @@
+"""A station that calls trigger, where no PLC chooses the active member."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cameras import PASSWORD, SECRET, USER
+from harness.engineer import Engineer
+from line import serves, verdict
+from pair import MEMBERS, NAME, other
+from parts import Part
+from records import Records  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
+
+pytestmark = pytest.mark.full
+
+TRIGGER = f"/v1/stations/{NAME}/trigger"
+
+
+def start(pair, **keys):
+    """Returns the active member and the standby."""
+    pair.add_web_camera()
+    pair.push("press", pair.table(**{"deadline": "20s", **keys}))
+    active = pair.settle()
+    return pair.members[active], pair.members[other(active)]
+
+
+def triggers(pair, at):
+    return pair.station(at).get("counts", {}).get("triggers")
+
+
+def can_inspect(pair, name, model):
+    """A probe. It says nothing about whether the member may."""
+    row = pair.station(name)
+    return serves(pair.members[name], name, [model]) and row.get("model") == model and row.get("camera", {}).get("up")
+
+
+def inspect(pair, gateway, number, recipe=1):
+    """One call, which has to give the right verdict."""
+    part = Part(number, is_bad=number % 2 == 1)
+    pair.show(part)
+    assert verdict(gateway.call(TRIGGER, {"part": number})) == part.verdict_by(recipe)
+
+
+def test_calls_during_a_switch_all_get_their_verdicts_and_are_one_list_of_parts(pair):
+    active, standby = start(pair, record=True)
+    inspect(pair, standby, 0)
+    count = 1
+    with ThreadPoolExecutor(1) as threads:
+        switched = threads.submit(pair.switch, active.name)
+        while not switched.done():
+            inspect(pair, [active, standby][count % 2], count)
+            count += 1
+        switched.result()
+    inspect(pair, active, count)
+
+    pair.wait_until(lambda: [triggers(pair, at) for at in MEMBERS] == [count + 1] * 2)
+    with pair.lan.inside("press"):
+        records = Records.with_new_key(pair.press).wait_for(count + 1, station=NAME)
+    members = {int(record["part"]): record["member"] for record in records}
+    assert (len(members), members[0], members[count]) == (count + 1, active.name, standby.name)
+
+
+def test_a_call_that_may_have_run_is_not_repeated_at_the_standby(pair):
+    active, standby = start(pair, camera_delay="15s", deadline="30s")
+    with ThreadPoolExecutor(1) as threads:
+        response = threads.submit(standby.post, TRIGGER, {})
+        pair.wait_until(lambda: triggers(pair, active.name))
+        active.kill()
+        assert response.result().status == 502
+    pair.wait_until(lambda: pair.active(standby.name) == standby.name)
+
+
+def test_a_standby_that_was_not_in_contact_until_the_failure_waits_for_a_confirmation(pair):
+    active, standby = start(pair, deadline="4s")
+    standby.kill()
+    active.kill()
+    standby.start()
+    pair.wait_until(lambda: can_inspect(pair, standby.name, "reader"))
+    assert standby.post(TRIGGER, {}).status == 503
+    assert pair.active(standby.name) is None
+    assert "--force" in standby.run("stations").stdout
+    assert standby.run("stations", "switch", NAME, "--to", standby.name).returncode == 1
+
+    standby.command("stations", "switch", NAME, "--force")
+    inspect(pair, standby, 1)
+
+
+def test_a_change_needs_both_members_or_a_confirmation(pair):
+    start(pair)
+    with pair.killed("weld"):
+        pair.wait_until_down("weld")
+        rejected = pair.try_push(pair.table(model="other"))
+        assert rejected.returncode and "weld does not respond" in rejected.stderr, rejected
+        inspect(pair, pair.press, 1)
+
+        pair.press.command("stations", "switch", NAME, "--force")
+        pair.push("press", pair.table(model="other"))
+        pair.wait_until(lambda: can_inspect(pair, "press", "other"))
+        inspect(pair, pair.press, 2, recipe=2)
+    assert pair.settle() == "press"
+    pair.switch("press")
+    inspect(pair, pair.weld, 3, recipe=2)
+
+
+def test_the_standby_has_the_camera_s_password_and_needs_no_ca_host(pair):
+    pair.add_web_camera(login="")
+    settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
+    with pair.lan.inside("press"):
+        Engineer(pair.press).apply(settings | {"camera": pair.camera["url"], "camera_user": USER}, password=PASSWORD)
+    pair.settle()
+    pair.press.kill()
+    pair.wait_until(lambda: pair.active("weld") == "weld")
+    inspect(pair, pair.weld, 1)
+    assert all(SECRET not in member.log_file.read_text() for member in [pair.press, pair.weld])
