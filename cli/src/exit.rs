@@ -158,6 +158,17 @@ impl From<MemberError> for Failure {
     }
 }
 
+impl From<lineside_teach_engine::Error> for Failure {
+    fn from(error: lineside_teach_engine::Error) -> Self {
+        Self::new(
+            if error.is_usage { Exit::Usage } else { Exit::Failure },
+            error.what,
+            error.why,
+            error.remedy,
+        )
+    }
+}
+
 /// Lines that stand below each other behind a label.
 pub(crate) fn indented(lines: &str) -> String {
     lines.replace('\n', "\n       ")

@@ -29,6 +29,9 @@ const MODULES: &str = "<!-- modules -->";
 /// The modules that a browser fetches only for its own language.
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
+/// What the names of the modules begin with that a browser fetches only when an engineer opens the setup.
+const ON_DEMAND: &str = "setup";
+
 /// Tells the page to say that the times it shows are those of an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
 
@@ -39,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 57] = files![
+const FILES: [(&str, &str, &[u8]); 63] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -65,9 +68,15 @@ const FILES: [(&str, &str, &[u8]); 57] = files![
     "setup-teach.js": SCRIPT,
     "setup-plc.js": SCRIPT,
     "setup-review.js": SCRIPT,
-    "region.js": SCRIPT,
-    "sharpness.js": SCRIPT,
-    "threshold.js": SCRIPT,
+    "setup-recipes.js": SCRIPT,
+    "setup-collect.js": SCRIPT,
+    "setup-compare.js": SCRIPT,
+    "setup-history.js": SCRIPT,
+    "setup-region.js": SCRIPT,
+    "setup-sharpness.js": SCRIPT,
+    "report.js": SCRIPT,
+    "recipes.js": SCRIPT,
+    "enlarge.js": SCRIPT,
     "selection.js": SCRIPT,
     "tabs.js": SCRIPT,
     "parts.js": SCRIPT,
@@ -195,11 +204,13 @@ fn knows(known: &HeaderValue, tag: &HeaderValue) -> bool {
     known.map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag)
 }
 
-/// Has a browser fetch all modules side by side: it would find one after the other.
+/// Has a browser fetch the modules of the first load side by side: it would find one after the other.
 fn modules() -> String {
     let names = FILES
         .iter()
-        .filter(|(name, media, _)| *media == SCRIPT && !TRANSLATIONS.contains(name))
+        .filter(|(name, media, _)| {
+            *media == SCRIPT && !TRANSLATIONS.contains(name) && !name.starts_with(ON_DEMAND)
+        })
         .map(|(name, ..)| name);
     names.map(|name| format!("<link rel=\"modulepreload\" href=\"page/{name}\">\n")).collect()
 }
@@ -221,8 +232,24 @@ mod tests {
         file(&request.body(()).expect("a request").into_parts().0)
     }
 
+    /// The modules that a browser needs before it runs this one, and the module itself.
+    fn imported_by(entry: &'static str) -> Vec<&'static str> {
+        let (mut all, mut waiting) = (Vec::new(), vec![entry]);
+        while let Some(name) = waiting.pop() {
+            if all.contains(&name) {
+                continue;
+            }
+            all.push(name);
+            let file = FILES.into_iter().find(|(own, ..)| *own == name);
+            let (_, _, contents) = file.unwrap_or_else(|| panic!("{name} is not served"));
+            let imports = std::str::from_utf8(contents).expect("a text").split(" from \"./").skip(1);
+            waiting.extend(imports.filter_map(|rest| rest.split('"').next()));
+        }
+        all
+    }
+
     #[test]
-    fn the_page_is_small_and_names_all_its_modules() {
+    fn the_first_load_is_small_and_names_its_modules() {
         let sizes: Vec<_> = all_files()
             .enumerate()
             .map(|(at, (name, ..))| {
@@ -231,8 +258,10 @@ mod tests {
                 PACKED[at].get().expect("it was asked for").packed.len()
             })
             .collect();
-        let (translations, common): (Vec<_>, Vec<_>) =
+        let (first, setup) = (imported_by("main.js"), imported_by("setup.js"));
+        let (translations, mut common): (Vec<_>, Vec<_>) =
             FILES.iter().zip(sizes).partition(|((name, ..), _)| TRANSLATIONS.contains(name));
+        common.retain(|((name, media, _), _)| *media != SCRIPT || first.contains(name));
         let largest = translations.iter().map(|(_, size)| size).max();
         let bytes: usize = common.iter().map(|(_, size)| size).chain(largest).sum();
         assert!(bytes < PACKED_BYTES_MAX, "{bytes} bytes");
@@ -240,7 +269,9 @@ mod tests {
         for (name, media, contents) in FILES {
             let text = std::str::from_utf8(contents).expect("a text");
             let is_named = page.contains(&format!("\"page/{name}\""));
-            assert!(media != SCRIPT || is_named != TRANSLATIONS.contains(&name), "{name}");
+            assert!(media != SCRIPT || is_named == first.contains(&name), "{name}");
+            let is_used = is_named || setup.contains(&name) || TRANSLATIONS.contains(&name);
+            assert!(media != SCRIPT || is_used, "nothing imports {name}");
             assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
         }
     }

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { allBoxes, boxTone, laterLabels } from "./prediction.js";
-import { score as percent } from "./words.js";
+import { score as scoreText } from "./words.js";
 
 /** Below this score a keypoint is taken to be hidden, and its position a guess. */
 const KEYPOINT_SCORE_MIN = 0.5;
@@ -62,7 +62,7 @@ function outline(box, letter) {
 /** @param {import("./prediction.js").Box} box @param {number} width @param {number} letter */
 function caption(box, width, letter) {
   const { box: [left, top, right], label, index, score } = box;
-  const own = `${label ?? index}${score === undefined ? "" : ` ${percent(score)}`}`;
+  const own = `${label ?? index}${score === undefined ? "" : ` ${scoreText(score)}`}`;
   const lines = boxTone(box) === "bad" ? laterLabels(box) : [own, ...laterLabels(box)];
   // In the right half a text ends with its box: it would leave the image.
   const side = { x: left > width / 2 ? right : left, "text-anchor": left > width / 2 && "end", "font-size": letter };

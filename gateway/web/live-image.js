@@ -1,6 +1,7 @@
 /** A camera's live image. It is fetched only while a view shows it. */
 
 import { h } from "./dom.js";
+import { enlargeable } from "./enlarge.js";
 import { annotated, pictureOf } from "./figure.js";
 import { ask, changed } from "./live.js";
 import { t } from "./words.js";
@@ -35,7 +36,8 @@ export function sweepLiveImage() {
 }
 
 /** A station's image, which is sent only when the camera has a new one. @param {import("./stations.js").Station} station */
-export function liveImage({ name: station, member, region }) {
+export function liveImage({ name: station, member, region: shared, recipe_details, last }) {
+  const region = recipe_details?.[last?.recipe]?.region ?? shared;
   const request = (/** @type {string | undefined} */ frame) => ask(`/v1/stations/${encodeURIComponent(station)}/image${frame ? `?after=${frame}` : ""}`, { signal: AbortSignal.timeout(15_000) });
   // Each member numbers its own frames, and a request to one that has failed may wait for long.
   const { picture, takenAt = 0, error } = polled(`station ${station} ${member}`, request);
@@ -43,7 +45,7 @@ export function liveImage({ name: station, member, region }) {
   return h(
     "figure",
     { key: "live", class: "live" },
-    h("div", { class: "frame" }, picture?.width ? annotated(picture, { region }, { alt: t.liveImage }) : h("span", null, picture ? t.noPreview : t.noImageYet)),
+    picture?.width ? enlargeable("live", annotated(picture, { region }, { alt: t.liveImage })) : h("div", { class: "frame" }, h("span", null, picture ? t.noPreview : t.noImageYet)),
     h("figcaption", { class: "small" }, h("span", null, error?.message ?? (picture && (age < OLD ? t.liveImage : t.imageAge(age)))), picture && h("span", null, `${picture.width} × ${picture.height}`)),
   );
 }

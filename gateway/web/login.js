@@ -2,14 +2,18 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
-import { forgetDrafts } from "./setup-draft.js";
+import { PREFIX, ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
 import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /** How long logging out waits for the gateway, in milliseconds. */
 const LOGOUT_TIMEOUT = 2000;
+
+/** What the names of stations' drafts begin with, in the browser's storage. */
+export const DRAFTS = `lineside${PREFIX}.station.`;
+
+const ENGINEER_LOGIN = "lineside login --role engineer";
 
 let isAsking = false;
 /** Why the last link did not log in. @type {unknown} */
@@ -34,6 +38,18 @@ export function loginHint(text) {
   return h("div", { class: "empty" }, h("p", null, text), isLoggedIn() ? h("p", { class: "small" }, t.lacksRight) : h("button", { class: "main", onclick: () => setAsking(true) }, t.howToLogIn));
 }
 
+/** How to get the right to change stations: for a day, or for good. */
+export const engineerHint = () =>
+  h(
+    "div",
+    { key: "engineer", class: "empty" },
+    h("p", null, t.setupNeedsLogin),
+    command(ENGINEER_LOGIN),
+    h("p", null, t.lastingKey),
+    command("lineside keys create --name NAME --role engineer"),
+    h("button", { class: "quiet", onclick: () => setAsking(true) }, t.enterKey),
+  );
+
 export function loginDialog() {
   if (!isAsking && !link.needsKey) return null;
   const input = h("input", { type: "password", name: "key", required: true, autofocus: true, pattern: "\\s*lsk_[\\w\\-]+\\s*", title: "lsk_…", autocomplete: "off", spellcheck: "false", placeholder: "lsk_…" });
@@ -45,7 +61,7 @@ export function loginDialog() {
       { onsubmit: submitKey },
       h("h2", { id: "login-title" }, t.logIn),
       trouble(linkError) ?? h("p", null, link.needsKey ? (key() ? t.keyRefused : t.needsKey) : t.loginWhy),
-      h("div", { key: "link" }, h("p", { class: "small" }, t.loginCommand), command("lineside login")),
+      h("div", { key: "link" }, h("p", { class: "small" }, t.loginCommand), command("lineside login"), h("p", { class: "small" }, t.engineerLogin), command(ENGINEER_LOGIN)),
       h("label", { key: "key" }, t.apiKey, input),
       h("p", { class: "small" }, t.keyPlace),
       !isSecureContext && h("p", { class: "notice" }, shape("warn"), " ", t.noHttps),
@@ -78,8 +94,8 @@ function submitKey(event) {
 async function logOut() {
   await Promise.race([call("auth.logout").catch(() => {}), new Promise((resolve) => setTimeout(resolve, LOGOUT_TIMEOUT))]);
   tellTabs({ ended: key() });
-  // The drafts of stations name cameras and PLCs.
-  forgetDrafts();
+  // Drafts name cameras and PLCs. What another application on this host has stored stays.
+  for (const name of Object.keys(localStorage)) if (name.startsWith(DRAFTS)) localStorage.removeItem(name);
   logIn("");
   location.reload();
 }

@@ -2,6 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h, show } from "./dom.js";
+import { dismissEnlarged } from "./enlarge.js";
 import { isPresent, machineState } from "./health.js";
 import * as jobs from "./jobs.js";
 import * as keys from "./keys.js";
@@ -14,18 +15,17 @@ import * as overview from "./overview.js";
 import * as parts from "./parts.js";
 import * as requests from "./requests.js";
 import { sweep } from "./resource.js";
-import * as setup from "./setup.js";
 import * as stations from "./stations.js";
 import { shareLogin } from "./tabs.js";
 import * as upstreams from "./upstreams.js";
-import { dismissConfirmation } from "./widgets.js";
+import { dismissConfirmation, trouble } from "./widgets.js";
 import { exact, t } from "./words.js";
 
 /** @type {Record<string, {title: string, view: (rest: string, query: Record<string, string>) => import("./dom.js").Child, isListed?: () => boolean}>} */
 const VIEWS = {
   overview: { title: t.overview, view: () => overview.view(false) },
   stations: { title: t.stations, view: stations.view, isListed: stations.exist },
-  setup: { title: t.stations, view: setup.view, isListed: () => false },
+  setup: { title: t.stations, view: setupView, isListed: () => false },
   parts: { title: t.parts, view: parts.view },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
@@ -39,6 +39,20 @@ const VIEWS = {
 const WALL = "wall";
 
 const body = document.body;
+
+/** The setup's modules, which only an engineer needs. @type {{module?: typeof import("./setup.js"), hasFailed?: boolean} | undefined} */
+let setup;
+
+/** @param {string} name @param {Record<string, string>} query @returns {import("./dom.js").Child} */
+function setupView(name, query) {
+  if (!setup && link.isOpen) {
+    setup = {};
+    import("./setup.js").then((module) => (setup = { module }), () => (setup = { hasFailed: true })).then(changed);
+  }
+  if (setup?.module) return setup.module.view(name, query);
+  // A browser does not fetch a module again that it once failed to get.
+  return [h("div", { key: "title", class: "title" }, h("h1", null, t.stations)), setup?.hasFailed && [trouble({ message: t.viewNotLoaded }), h("button", { onclick: () => location.reload() }, t.retry)]];
+}
 
 /** The view that the address names, and what it names in it. */
 function route() {
@@ -178,6 +192,7 @@ addEventListener("hashchange", () => {
   takeLogin();
   requests.close();
   dismissConfirmation();
+  dismissEnlarged();
   draw();
   const { name } = route();
   // A part opens over its gallery, which keeps its place.

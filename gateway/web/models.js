@@ -5,8 +5,11 @@ import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { byName, isPresent, modelState, serves } from "./health.js";
 import { call, changed, link, may, news } from "./live.js";
+import { recipeSummary, recipesUsing } from "./recipes.js";
+import { report } from "./report.js";
+import { resource } from "./resource.js";
 import { snippets } from "./snippets.js";
-import { areMissedDefectsUnknown, teachingReport } from "./tasks.js";
+import { areMissedDefectsUnknown, teachingReport, thresholdOf } from "./tasks.js";
 import { trend } from "./trend.js";
 import { tryIt } from "./try.js";
 import { isArriving, samplesOffer, uploadResult, uploader } from "./upload.js";
@@ -117,11 +120,27 @@ function details(name, versions) {
     trouble(error),
     trend(name, versions.some((model) => model.tasks?.includes("predict"))),
     info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
-    info && teachingReport(info) && h("section", { key: "report", class: "panel" }, h("h3", null, t.teachingReport), h("pre", { class: "report", lang: "en", tabindex: 0 }, teachingReport(info))),
+    info && teachingReport(info) && reportPanel(info),
     h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     h("section", { key: "about", class: "panel about" }, about(name)),
     info && isServed && h("section", { key: "code", class: "panel" }, h("h3", null, t.fromPrograms), snippets(info)),
   ];
+}
+
+/** An engineer gets the chart of the setup. The text is what every key may read. @param {import("./live.js").Model} info */
+function reportPanel(info) {
+  const { name, version } = info;
+  const { data, error } = may("stations.manage") ? resource(`report ${name} ${version}`, Infinity, () => call("teaching.report", { model: name, version })) : { data: undefined, error: undefined };
+  const threshold = data?.threshold ?? thresholdOf(info);
+  const text = h("pre", { key: "text", class: "report", lang: "en", tabindex: 0 }, teachingReport(info));
+  return h(
+    "section",
+    { key: "report", class: "panel taught" },
+    h("h3", null, `${t.teachingReport}, ${t.version} ${version}`),
+    facts(threshold !== undefined && [t.servingThreshold, words.score(threshold)], ...recipesUsing(name).map((recipe) => /** @type {[string, string]} */ ([recipe.title, recipeSummary(recipe)]))),
+    trouble(error),
+    data?.taught && threshold !== undefined ? [report(data.taught, threshold), h("details", { key: "text" }, h("summary", null, t.details), text)] : text,
+  );
 }
 
 /** @param {string} name */

@@ -9,9 +9,8 @@ import { loginHint } from "./login.js";
 import { changeModel } from "./models.js";
 import { getRecords, partsLink, tile, unreachable } from "./records.js";
 import { resource } from "./resource.js";
-import { setupLink } from "./setup-draft.js";
 import { pairLine } from "./standby.js";
-import { stationLink } from "./stations.js";
+import { hasStations, setupLink, stationLink } from "./stations.js";
 import { layersOf, requestLayers } from "./trend.js";
 import { areMissedDefectsUnknown, stepsOf } from "./tasks.js";
 import { samplesOffer, uploader } from "./upload.js";
@@ -92,11 +91,13 @@ export function view(isWall) {
     small.length > 0 && h("div", { key: "small", class: "cards" }, small.map((one) => card(one, false))),
     busy.length > shown.length && h("p", { class: "small" }, t.more(busy.length - shown.length)),
     idle.length > 0 && h("div", { key: "idle", class: "idle-row" }, h("h2", null, t.idle), h("ul", { "aria-label": t.idle }, idle.map(chip))),
-    models.size === 0 && news.members && !isWall && h("section", { key: "start", class: "panel start" }, h("h2", null, t.noModels), may("repository.push") ? [may("stations.manage") && stationOffer(), uploader(""), samplesOffer()] : loginHint(t.uploadNeedsLogin)),
+    // A cluster that is busy with other work needs no such offer.
+    news.members && !isWall && !hasStations() && busy.length === 0 && stationOffer(),
+    models.size === 0 && news.members && !isWall && h("section", { key: "start", class: "panel start" }, h("h2", null, t.noModels), may("repository.push") ? [uploader(""), samplesOffer()] : loginHint(t.uploadNeedsLogin)),
   ];
 }
 
-const stationOffer = () => h("div", { class: "samples" }, h("p", null, t.stationOffer), h("a", { class: "button main", href: setupLink("") }, t.addStation));
+const stationOffer = () => h("section", { key: "offer", class: "panel start" }, h("div", { class: "samples" }, h("p", null, t.stationOffer), h("a", { class: "button main", href: setupLink("") }, t.addStation)));
 
 /** @param {import("./health.js").Finding | undefined} worst @param {number} models */
 function verdict(worst, models) {

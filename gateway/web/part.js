@@ -1,10 +1,13 @@
 /** One part: its image, why it got its verdict, and the operator's correction. */
 
 import { h } from "./dom.js";
+import { enlargeable } from "./enlarge.js";
+import { blobOf } from "./figure.js";
 import { ask, changed, may } from "./live.js";
 import { prediction } from "./prediction.js";
-import { VERDICTS, causes, correctRecord, partsLink, recordImage, recordPath, verdictTag } from "./records.js";
-import { resource } from "./resource.js";
+import { VERDICTS, causes, correctRecord, hasImage, partsLink, recordImage, recordPath, storedImage, verdictTag } from "./records.js";
+import { expire, resource } from "./resource.js";
+import { setupLink } from "./stations.js";
 import { closeDialog, facts, focus, formData, save, showModal, trouble } from "./widgets.js";
 import { dateTime, duration, localTime, t } from "./words.js";
 
@@ -15,6 +18,8 @@ const CAUSES_MAX = 6;
 
 /** @type {{id: string, isCorrecting?: boolean, hasCorrected?: boolean, error?: unknown}} */
 let shown = { id: "" };
+
+let wantsHeatmap = true;
 
 /**
  * @param {string} id @param {PartRecord[]} records The gallery behind it. @param {Record<string, string>} filters
@@ -50,13 +55,36 @@ export function detail(id, records, filters, turn) {
         h("button", { class: "quiet", autofocus: true, onclick: closeDialog }, t.close),
       ),
     ),
-    record ? h("div", { class: "sides" }, h("figure", { class: "frame" }, recordImage(record, true)), h("div", null, about(record))) : trouble(error),
+    record ? h("div", { class: "sides" }, figure(record), h("div", null, about(record))) : trouble(error),
+  );
+}
+
+/** The image, and where the version that judged it finds the defect. @param {PartRecord} record */
+function figure(record) {
+  const { id, prediction: result } = record;
+  if (!hasImage(record)) return h("figure", null, h("div", { class: "frame" }, recordImage(record, true)));
+  /** @param {AbortSignal} signal */
+  const load = async (signal) => {
+    const { png, ...map } = await (await ask(`${recordPath(id)}/heatmap`, { signal })).json();
+    return { ...map, url: URL.createObjectURL(blobOf(png)) };
+  };
+  const heat = result?.anomaly && wantsHeatmap ? resource(`heatmap ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url)) : undefined;
+  const onchange = () => {
+    wantsHeatmap = !wantsHeatmap;
+    changed();
+  };
+  const status = heat?.data ? t.heatmapBy(heat.data.version) : heat?.error && !heat.loading ? [h("span", { lang: "en" }, heat.error.message), " ", heat.error.status !== 400 && h("button", { class: "link", onclick: () => expire(heat) }, t.retry)] : heat && t.loading;
+  return h(
+    "figure",
+    null,
+    enlargeable(id, storedImage(id, { ...result, region: heat?.data?.region ?? result?.region }, true, heat?.data?.url)),
+    h("figcaption", { class: "small" }, result?.anomaly && [h("label", { class: "radio" }, h("input", { type: "checkbox", checked: wantsHeatmap, onchange }), t.heatmap), h("span", { role: "status" }, status)], !record.image && h("span", null, t.imageBuffered)),
   );
 }
 
 /** @param {PartRecord} record */
 function about(record) {
-  const { time_ms, station, recipe, model, version, provider, precision, member, durations, image } = record;
+  const { time_ms, station, recipe, recipe_revision, model, version, provider, precision, member, durations } = record;
   return [
     why(record),
     corrected(record),
@@ -68,13 +96,15 @@ function about(record) {
         (record.correction
           ? h("button", { key: "correct", class: "quiet", mount: shown.hasCorrected && focus, onclick: () => correct(record, { verdict: null }) }, t.undoCorrection)
           : h("button", { key: "correct", class: "main", mount: shown.hasCorrected && focus, onclick: () => setCorrecting(true) }, t.wrongVerdict)),
-      image && h("button", { key: "download", class: "quiet", onclick: () => downloadImage(record) }, t.downloadImage),
+      station && record.correction && hasImage(record) && may("stations.manage") && h("a", { key: "teach", class: "button", href: setupLink(station, "teach", String(recipe ?? 0)) }, t.teachAgain),
+      hasImage(record) && h("button", { key: "download", class: "quiet", onclick: () => downloadImage(record) }, t.downloadImage),
     ),
     trouble(shown.error),
     facts(
       [t.time, dateTime(time_ms)],
       station !== null && [t.station, station],
       typeof recipe === "number" && [t.recipe, String(recipe)],
+      typeof recipe_revision === "string" && [t.recipeRevision, h("code", null, recipe_revision)],
       model !== "" && [t.model, h("a", { href: `#models/${encodeURIComponent(model)}` }, model)],
       version !== null && [t.version, version],
       typeof provider === "string" && [t.runsOn, precision ? `${provider} (${precision})` : provider],
@@ -152,11 +182,12 @@ async function correct(record, correction) {
 }
 
 /** The original, without boxes. @param {PartRecord} record */
-async function downloadImage({ id, station, model, part, verdict, time_ms, image }) {
+async function downloadImage({ id, station, model, part, verdict, time_ms }) {
   const own = shown;
   const name = [station ?? model, localTime(time_ms).replace(":", ""), part, verdict].filter(Boolean).join("-").replace(/[^\p{L}\p{N}_-]/gu, "_");
   try {
-    save(await (await ask(`${recordPath(id)}/image`)).blob(), `${name}.${/^image\/(\w+)$/.exec(image?.media_type ?? "")?.[1] ?? "bin"}`);
+    const file = await (await ask(`${recordPath(id)}/image`)).blob();
+    save(file, `${name}.${/^image\/(\w+)$/.exec(file.type)?.[1] ?? "bin"}`);
   } catch (error) {
     own.error = error;
     changed();

@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { digits, duration, number, score as percent, t } from "./words.js";
+import { digits, duration, number, score as scoreText, t } from "./words.js";
 
 /**
  * Regions and tiles have no score. `results` has a pipeline's later predictions for the box, by step.
@@ -13,7 +13,7 @@ import { digits, duration, number, score as percent, t } from "./words.js";
 export const SHOWN_MAX = 16;
 
 /** @param {any} answer @param {...import("./dom.js").Child} more */
-export function prediction({ verdict, reasons, labels, boxes, entities, anomaly, embedding, truncated, steps }, ...more) {
+export function prediction({ verdict, reasons, warnings, labels, boxes, entities, anomaly, embedding, truncated, steps }, ...more) {
   const found = boxes ? allBoxes(boxes).map(listed) : entities;
   const summaries = (steps ?? []).map((/** @type {any} */ step) => [step.name, summary(step.result ?? step)]).filter((/** @type {string[]} */ [, text]) => text);
   const things = found ?? labels ?? (anomaly && [{ label: t.anomalyScore, score: anomaly.score }, { label: t.threshold, score: anomaly.threshold }]);
@@ -22,16 +22,24 @@ export function prediction({ verdict, reasons, labels, boxes, entities, anomaly,
     { class: "prediction", role: "status" },
     verdict && h("p", { class: `word ${toneOf(verdict)}` }, toneOf(verdict) && shape(toneOf(verdict)), verdict),
     more,
+    failedChecks(anomaly).map((check) => h("p", { class: "finding" }, t.checkFailed(check))),
     reasons?.map((/** @type {string} */ reason) => h("p", { class: "finding" }, reason)),
+    warnings?.map((/** @type {string} */ warning) => h("p", { class: "finding", lang: "en" }, warning)),
     summaries.map((/** @type {string[]} */ [step, text]) => h("p", null, h("b", null, step), " ", text)),
     boxes?.length > 0 && h("p", null, t.found(boxes.length)),
     (found ?? labels)?.length === 0 && summaries.length === 0 && h("p", null, t.nothingFound),
     truncated && h("p", { class: "finding" }, boxes ? t.moreBoxes : t.textTruncated),
-    things?.length > 0 && scores(things, (found ?? labels) ? undefined : digits),
+    things?.length > 0 && scores(things, (found ?? labels) ? scoreText : notationOf(anomaly)),
     embedding && h("p", { class: "values" }, embedding.slice(0, SHOWN_MAX).map(digits).join("  "), ` … ${t.numbers(number(embedding.length))}`),
     steps && stepList(steps),
   );
 }
+
+/** Thousandths would show a detector with a tiny threshold as all zeros. @param {{threshold?: number}} anomaly */
+const notationOf = ({ threshold = 1 }) => (Math.abs(threshold) < 0.01 ? digits : scoreText);
+
+/** The names of a taught model's checks that have failed. @param {any} anomaly @returns {string[]} */
+const failedChecks = (anomaly) => (anomaly?.failed_checks ?? []).map((/** @type {any} */ { label }) => t.checkNames[label] ?? label);
 
 /** A box in the list. If one later step classified it, the score is that of its class. @param {Box} box */
 function listed(box) {
@@ -48,8 +56,8 @@ export const laterLabels = (box) => Object.values(box.results ?? {}).map(summary
 
 /** One step's result in a few words; empty where it has only boxes or an embedding. @param {any} result @returns {string} */
 export function summary({ labels, anomaly, outputs }) {
-  if (anomaly) return `${anomaly.anomalous ? t.anomalous : t.notAnomalous} ${digits(anomaly.score)}${anomaly.threshold === undefined ? "" : ` (${t.threshold} ${digits(anomaly.threshold)})`}`;
-  if (labels?.length > 0) return `${labels[0].label ?? labels[0].index} ${percent(labels[0].score)}`;
+  if (anomaly) return `${failedChecks(anomaly).join(", ") || (anomaly.anomalous ? t.anomalous : t.notAnomalous)} ${notationOf(anomaly)(anomaly.score)}${anomaly.threshold === undefined ? "" : ` (${t.threshold} ${notationOf(anomaly)(anomaly.threshold)})`}`;
+  if (labels?.length > 0) return `${labels[0].label ?? labels[0].index} ${scoreText(labels[0].score)}`;
   return outputs?.map((/** @type {any} */ { name, data }) => `${name} [${data?.slice(0, SHOWN_MAX).join(", ") ?? ""}${data?.length <= SHOWN_MAX ? "" : " …"}]`).join(", ") ?? "";
 }
 
@@ -78,11 +86,8 @@ export function boxTone({ results = {} }) {
   return tones.includes("bad") ? "bad" : tones.length > 0 && tones.every(Boolean) ? "good" : "";
 }
 
-/**
- * One logit makes the whole list one of logits.
- * @param {{label?: string, index?: number, text?: string, score?: number}[]} things @param {(score: number) => string} [format]
- */
-export function scores(things, format = things.some(({ score = 0 }) => score < 0 || score > 1) ? digits : percent) {
+/** @param {{label?: string, index?: number, text?: string, score?: number}[]} things @param {(score: number) => string} [format] */
+export function scores(things, format = scoreText) {
   return h(
     "ol",
     null,

@@ -12,7 +12,7 @@ import { exact, score, t } from "./words.js";
 /**
  * @typedef {{id: string, member: string, time_ms: number, station: string | null, part: string | null, model: string,
  *   provider?: string | null, precision?: string | null,
- *   recipe?: number | null, version: string | null, verdict: string, labels: {label: string, score: number | null}[], prediction: any,
+ *   recipe?: number | null, recipe_revision?: string | null, image_buffered?: boolean, version: string | null, verdict: string, labels: {label: string, score: number | null}[], prediction: any,
  *   error: {code: string, message: string} | null, durations: {total_ms: number}, image: {media_type: string, bytes: number} | null,
  *   no_image: string | null, correction: {by: string, time_ms: number, verdict: string, label: string | null} | null}} PartRecord
  * @typedef {Record<string, string | number | null | undefined | false>} Query
@@ -37,7 +37,8 @@ export const recordPath = (id) => `/v1/records/${encodeURIComponent(id)}`;
 /** Sets or withdraws a correction, also in `record`. @param {PartRecord} record @param {{verdict: string | null, label?: string}} correction */
 export async function correctRecord(record, correction) {
   const response = await ask(`${recordPath(record.id)}/correction`, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(correction) });
-  record.correction = (await response.json()).correction;
+  // A correction also stores an image that was only buffered.
+  Object.assign(record, await response.json());
 }
 
 /** While parts are being chosen, a part is a checkbox and no link. @param {string} id @param {Query} filters @param {Selection} [selection] */
@@ -61,13 +62,21 @@ export function verdictTag(verdict) {
   return h("span", { class: `tag ${level}` }, shape(level), " ", word);
 }
 
+/** Whether its image is on disk, or still in the station's buffer of OK parts. @param {PartRecord} record */
+export const hasImage = ({ image, image_buffered }) => Boolean(image || image_buffered);
+
 /** The record's image with its boxes, or why there is none. @param {PartRecord} record @param {boolean} isLarge */
-export function recordImage({ id, image, no_image, prediction }, isLarge) {
-  if (!image) return h("span", null, t.noImage, isLarge && no_image && h("small", null, t.noImageWhy[no_image] ?? no_image));
+export function recordImage(record, isLarge) {
+  const { id, no_image, prediction } = record;
+  return hasImage(record) ? storedImage(id, prediction, isLarge) : h("span", null, t.noImage, isLarge && no_image && h("small", null, t.noImageWhy[no_image] ?? no_image));
+}
+
+/** @param {string} id A record's. @param {any} prediction @param {boolean} isLarge @param {string} [heatmap] */
+export function storedImage(id, prediction, isLarge, heatmap) {
   const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(`${recordPath(id)}/image`, { signal })).blob());
   const { data, error } = resource(`image ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
   if (!data) return error && h("span", null, t.noImage, isLarge && h("small", null, error.message));
-  return data.width > 0 ? annotated(data, prediction, { alt: isLarge ? t.picture : "", hasLabels: isLarge }) : h("span", null, t.noPreview);
+  return data.width > 0 ? annotated(data, prediction, { alt: isLarge ? t.picture : "", hasLabels: isLarge, heatmap }) : h("span", null, t.noPreview);
 }
 
 /** What decided the verdict, in a few words each. @param {PartRecord} record @returns {string[]} */
@@ -90,7 +99,7 @@ export function tile(record, filters, isNarrow = false, selection, hasMember = f
   const { id, verdict, correction, part, time_ms, prediction, station, model, member } = record;
   const found = causes(record);
   // There is room for one score at most.
-  const names = found.length > 1 || isNarrow ? [...new Set(found.map((text) => text.replace(/ [^ ]+%$/, "")))] : found;
+  const names = found.length > 1 || isNarrow ? [...new Set(found.map((text) => text.replace(/ -?\d+[.,]\d{3}$/, "")))] : found;
   const cause = names.join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
   return h(
     "a",
@@ -103,7 +112,7 @@ export function tile(record, filters, isNarrow = false, selection, hasMember = f
 
 /** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters @param {Selection} [selection] */
 export function gallery(records, filters, selection) {
-  const brief = records.filter(({ image, correction, verdict }) => !image && !correction && ["ok", "none"].includes(verdict));
+  const brief = records.filter((record) => !hasImage(record) && !record.correction && ["ok", "none"].includes(record.verdict));
   // Only a station that has switched has parts of two members.
   const hasMember = records.some(({ station, member }) => station && records.some((other) => other.station === station && other.member !== member));
   /** @param {PartRecord} record */

@@ -3,9 +3,9 @@
 import { h } from "./dom.js";
 import { polled } from "./live-image.js";
 import { ask, call, changed } from "./live.js";
-import { regionEditor, regionFields } from "./region.js";
-import { changeOf, connectCamera, edit, field, isStored, stationMembers } from "./setup-draft.js";
-import { measureSharpness, sharpnessMeter } from "./sharpness.js";
+import { regionEditor, regionFields } from "./setup-region.js";
+import { connectCamera, edit, editRecipe, field, isStored, recipeOf, stationMembers } from "./setup-draft.js";
+import { measureSharpness, sharpnessMeter } from "./setup-sharpness.js";
 import { trouble } from "./widgets.js";
 import { t } from "./words.js";
 
@@ -35,11 +35,15 @@ const keysOf = (address = "") => SOURCES.find(([pattern]) => pattern.test(addres
 /** @type {{member?: string, isBusy?: boolean, cameras?: {camera: string, vendor?: string, model?: string}[], error?: unknown}} */
 let search = {};
 
-/** @param {import("./setup.js").Setup} setup */
-export const isDone = ({ draft }) => draft.attempt > 0;
+/** Whether the camera has given an image with the draft's settings: here, or to the running station. @param {import("./setup.js").Setup} setup */
+export function isDone({ draft: { settings, stored, secrets, attempt, seen }, station }) {
+  const isSame = Object.keys({ ...settings, ...stored.settings, ...secrets }).every((key) => !/^(camera|member$|password|certificate)/.test(key) || (!(key in secrets) && String(settings[key]) === String(stored.settings?.[key])));
+  if (isSame && station?.camera) return station.camera.up && seen !== 0;
+  return attempt > 0 && seen === attempt;
+}
 
 /** A new image of the camera. @param {Draft} draft */
-export const testCamera = (draft) => ask("/v1/cameras/test", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(changeOf(draft)), signal: AbortSignal.timeout(TEST_TIMEOUT) });
+export const testCamera = ({ settings, secrets }) => ask("/v1/cameras/test", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify({ settings, ...secrets }), signal: AbortSignal.timeout(TEST_TIMEOUT) });
 
 /**
  * The camera's image, once it is connected. Only a missing image is asked for again: cameras lock a user out after a few wrong logins.
@@ -51,6 +55,9 @@ export function preview(draft, show) {
   // Fields that are being edited must not reach the camera: the password would go to a mistyped host.
   const { picture, error } = attempt > 0 ? polled(`test ${attempt}`, async () => (draft.attempt === attempt ? testCamera(draft) : undefined), isFinal) : { picture: undefined, error: undefined };
   const shown = error ? undefined : picture;
+  const seen = error ? 0 : picture ? attempt : draft.seen;
+  if (seen !== draft.seen) changed();
+  draft.seen = seen;
   const figure = h(
     "figure",
     { key: "preview", class: "live" },
@@ -63,8 +70,8 @@ export function preview(draft, show) {
 
 /** @param {import("./setup.js").Setup} setup */
 export function view({ draft }) {
-  const { region } = draft.settings;
-  const setRegion = (/** @type {number[] | undefined} */ edges) => edit(draft, { region: edges });
+  const region = recipeOf(draft).region ?? undefined;
+  const setRegion = (/** @type {number[] | undefined} */ edges) => editRecipe(draft, { region: edges });
   const onload = (/** @type {Event} */ { target }) => measureSharpness(/** @type {HTMLImageElement} */ (target), region);
   const { figure, picture } = preview(draft, (shown) => [h("img", { src: shown.url, alt: t.liveImage, draggable: "false", onload }), regionEditor(shown, region, setRegion)]);
   return [

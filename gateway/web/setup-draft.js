@@ -1,63 +1,100 @@
 /** The settings that an engineer is working on, and their fields. The browser keeps them, but no password. */
 
 import { h } from "./dom.js";
-import { PREFIX, call, changed, news } from "./live.js";
+import { call, changed, news } from "./live.js";
+import { DRAFTS } from "./login.js";
 import { resource } from "./resource.js";
+import { setupLink } from "./stations.js";
 import { t } from "./words.js";
 
 /**
- * `name` is empty until the station is applied. `stored` is the response of `stations.settings`. `attempt` counts the
- * connections to the camera, and is 0 while its fields are being edited.
+ * `name` is empty until the station is applied. `stored` is the latest response of `stations.settings`, and `revision` the
+ * one that the draft started from. `recipe` is the number of the one that is shown, and `taught` has, by recipe, the results
+ * that Apply pushes. `attempt` counts the connections to the camera, and is 0 while its fields are being edited; `seen` is
+ * the attempt whose latest request gave an image.
  * @typedef {Record<string, any>} Settings The keys of a `[[stations]]` table.
- * @typedef {{name: string, settings: Settings, secrets: {password?: string, certificate?: string}, attempt: number,
- *   stored: {settings?: Settings, revision?: string, has_password?: boolean, has_certificate?: boolean},
+ * @typedef {import("./recipes.js").Recipe} Recipe
+ * @typedef {{settings?: Settings, revision?: string, has_password?: boolean, has_certificate?: boolean,
+ *   line?: Record<string, Recipe & {serving_version: number | null, serving_threshold: number | null}>,
+ *   kept?: {ok_image_share: number, ok_images_kept: number}}} Stored
+ * @typedef {{name: string, settings: Settings, secrets: {password?: string, certificate?: string}, attempt: number, seen?: number,
+ *   stored: Stored, revision?: string, recipe: string, taught: Record<string, string>,
  *   isBusy?: boolean, error?: unknown, warnings?: string[]}} Draft
  */
 
-const STORAGE = `lineside${PREFIX}.station.`;
-
-/** Removes all drafts, and nothing that another application on this host has stored. */
-export function forgetDrafts() {
-  for (const name of Object.keys(localStorage)) if (name.startsWith(STORAGE)) localStorage.removeItem(name);
-}
+/** How often the line's settings are loaded, in milliseconds. */
+const EVERY = 2000;
 
 /** @type {Draft | undefined} */
 let draft;
 
 let attempts = 0;
 
-/** @param {string} name @param {string} [step] */
-export const setupLink = (name, step) => `#setup${name && `/${encodeURIComponent(name)}`}${step ? `?step=${step}` : ""}`;
-
 /** The members that can run a station. */
 export const stationMembers = () => news.members?.members.filter((row) => row.state === "alive" && row.member?.http) ?? [];
 
 /** @param {string} name @returns {{draft?: Draft, error?: unknown}} */
 export function openDraft(name) {
-  if (draft?.name === name) return { draft };
-  const { data, error } = name ? resource(`settings ${name}`, Infinity, () => call("stations.settings", { station: name })) : { data: {}, error: undefined };
+  const own = draft?.name === name ? draft : undefined;
+  // By revision, so that a response from before Apply is dropped.
+  const { data, error } = name ? resource(`settings ${name} ${own?.stored.revision}`, EVERY, () => call("stations.settings", { station: name })) : { data: {}, error: undefined };
+  if (name && data && !data.settings && !own?.isBusy) return { error: { message: t.notPushed } };
+  if (own) {
+    if (data && !own.isBusy) follow(own, data);
+    return { draft };
+  }
   if (!data) return { error };
-  if (name && !data.settings) return { error: { message: t.notPushed } };
   const member = stationMembers().find((row) => row.node === news.members?.answered_by)?.name;
-  const saved = JSON.parse(localStorage.getItem(STORAGE + name) ?? "null");
-  // A draft of an earlier revision would undo somebody else's change.
-  const { settings, isConnected } = saved && saved.revision === data.revision ? saved : { settings: structuredClone(data.settings) ?? { member, record: true }, isConnected: Boolean(name) };
-  draft = { name, settings, secrets: {}, stored: data, attempt: 0 };
+  const saved = JSON.parse(localStorage.getItem(DRAFTS + name) ?? "null");
+  const { settings, revision, taught = {}, recipe = "0", isConnected } = saved ?? { settings: structuredClone(data.settings) ?? { member, record: true }, revision: data.revision, isConnected: Boolean(name) };
+  draft = { name, settings, secrets: {}, stored: data, revision, recipe, taught, attempt: 0 };
   if (isConnected && (!settings.camera_user || isStored(draft, "has_password"))) draft.attempt = ++attempts;
   return { draft };
+}
+
+/** A draft without edits follows the line. One with edits keeps its revision, and is then outdated. @param {Draft} own @param {Stored} stored */
+function follow(own, stored) {
+  if (own.name && stored.revision !== own.revision && own.revision === own.stored.revision && isApplied(own)) Object.assign(own, { settings: structuredClone(stored.settings), revision: stored.revision });
+  own.stored = stored;
 }
 
 /** Whether the station's member and its standby have this secret, for the camera's present address. @param {Draft} own @param {"has_password" | "has_certificate"} secret */
 export const isStored = ({ stored, settings }, secret) => Boolean(stored[secret]) && stored.settings?.camera === settings.camera && [settings.member, settings.standby].every((name) => !name || [stored.settings?.member, stored.settings?.standby].includes(name));
 
-/** @param {any} value @returns {string} */
-const canonical = (value) => JSON.stringify(value, (_, inner) => (inner?.constructor === Object ? Object.fromEntries(Object.entries(inner).sort()) : inner));
+/** The recipes by number, each with the region that it uses. @param {Settings} settings @returns {Record<string, Recipe>} */
+export function recipesOf({ recipes, recipe_name, model, version, region, threshold }) {
+  if (!recipes) return { 0: { name: recipe_name, model, version, region, threshold } };
+  return Object.fromEntries(Object.entries(recipes).map(([number, own]) => [number, { region, ...(typeof own === "string" ? { model: own } : own) }]));
+}
+
+/** The recipe that is shown. @param {Draft} own */
+export const recipeOf = ({ settings, recipe }) => recipesOf(settings)[recipe];
+
+/** The keys that hold recipes, without values. */
+const NO_RECIPES = { recipes: undefined, recipe_name: undefined, model: undefined, version: undefined, region: undefined, threshold: undefined };
+
+/** @param {Draft} own @param {Record<string, Recipe>} recipes */
+export function setRecipes(own, recipes) {
+  const { name: recipe_name, ...only } = recipes[0] ?? {};
+  /** A member of an earlier release knows a recipe only as its model's name. @param {Recipe} recipe */
+  const shortest = (recipe) => {
+    const keys = Object.entries(recipe).filter(([, value]) => value !== undefined);
+    return recipe.model && keys.length === 1 ? recipe.model : Object.fromEntries(keys);
+  };
+  edit(own, { ...NO_RECIPES, ...(recipes[0] && Object.keys(recipes).length === 1 ? { recipe_name: only.model && recipe_name, ...only } : { recipes: Object.fromEntries(Object.entries(recipes).map(([number, recipe]) => [number, shortest(recipe)])) }) });
+}
+
+/** Sets keys of the recipe that is shown. @param {Draft} own @param {Recipe} keys */
+export const editRecipe = (own, keys) => setRecipes(own, { ...recipesOf(own.settings), [own.recipe]: { ...recipeOf(own), ...keys } });
+
+/** Equal for settings that mean the same. @param {Settings} [settings] */
+const canonical = (settings = {}) => JSON.stringify({ ...settings, ...NO_RECIPES, recipes: recipesOf(settings) }, (_, inner) => (inner?.constructor === Object ? Object.fromEntries(Object.entries(inner).sort(([a], [b]) => a.localeCompare(b))) : inner));
 
 /** @param {Draft} own */
-export const isApplied = ({ stored, settings, secrets }) => canonical(stored.settings) === canonical(settings) && Object.keys(secrets).length === 0;
+export const isApplied = ({ stored, settings, secrets, taught }) => canonical(stored.settings ?? {}) === canonical(settings) && Object.keys({ ...secrets, ...taught }).length === 0;
 
-/** The params of `stations.check`, `stations.apply` and the camera's test. @param {Draft} own */
-export const changeOf = ({ settings, secrets, stored }) => ({ settings, revision: stored.revision, ...secrets });
+/** The params of `stations.review` and `stations.apply`. @param {Draft} own */
+export const changeOf = ({ settings, secrets, revision, taught }) => ({ settings, revision, taught, ...secrets });
 
 /** Sets keys of a table, and removes those without a value. @param {Draft} own @param {Settings} keys @param {Settings} [table] */
 export function edit(own, keys, table = own.settings) {
@@ -66,9 +103,11 @@ export function edit(own, keys, table = own.settings) {
     else table[key] = value;
   }
   Object.assign(own, { error: undefined, warnings: undefined });
+  const { settings, revision, taught, recipe } = own;
   // Some cameras take their login in the query.
-  const camera = /[?&][^=&]*(pass|pwd|token|key|secret)/i.test(own.settings.camera ?? "") ? undefined : own.settings.camera;
-  localStorage.setItem(STORAGE + own.name, JSON.stringify({ settings: { ...own.settings, camera }, revision: own.stored.revision, isConnected: own.attempt > 0 && Boolean(camera) }));
+  const camera = /[?&][^=&]*(pass|pwd|token|key|secret)/i.test(settings.camera ?? "") ? undefined : settings.camera;
+  if (isApplied(own)) localStorage.removeItem(DRAFTS + own.name);
+  else localStorage.setItem(DRAFTS + own.name, JSON.stringify({ settings: { ...settings, camera }, revision, taught, recipe, isConnected: own.attempt > 0 && Boolean(camera) }));
   changed();
 }
 
@@ -78,24 +117,34 @@ export function connectCamera(own, isWanted) {
   edit(own, {});
 }
 
+/** Makes these settings the draft, against what the line runs now. @param {Draft} own @param {Settings} settings */
+export function startFrom(own, settings) {
+  Object.assign(own, { settings: structuredClone(settings), revision: own.stored.revision, secrets: {}, taught: {} });
+  connectCamera(own, !settings.camera_user || isStored(own, "has_password"));
+}
+
 /** Forgets what was not applied. @param {Draft} own */
 export function discard(own) {
-  localStorage.removeItem(STORAGE + own.name);
+  localStorage.removeItem(DRAFTS + own.name);
   if (draft === own) draft = undefined;
   changed();
 }
 
-/** Pushes the settings, and goes on at this address if there is no warning. @param {Draft} own @param {string} step @param {string} [then] */
-export async function apply(own, step, then) {
+/**
+ * Pushes the draft, and goes on at the address `then` if there is no warning.
+ * @param {Draft} own @param {{step: string, accept: boolean, then?: string}} options `accept` confirms what the review found.
+ */
+export async function apply(own, { step, accept, then }) {
   if (own.isBusy) return;
   Object.assign(own, { isBusy: true, error: undefined });
   changed();
   try {
     const { name } = own.settings;
-    const { warnings } = await call("stations.apply", changeOf(own));
+    const { warnings } = await call("stations.apply", { ...changeOf(own), accept });
     const stored = await call("stations.settings", { station: name });
-    localStorage.removeItem(STORAGE + own.name);
-    Object.assign(own, { name, stored, warnings, settings: structuredClone(stored.settings), secrets: {}, attempt: ++attempts });
+    localStorage.removeItem(DRAFTS + own.name);
+    startFrom(Object.assign(own, { name, stored }), stored.settings);
+    own.warnings = warnings;
     if (location.hash.startsWith("#setup")) location.hash = (warnings.length === 0 && then) || setupLink(name, step);
   } catch (error) {
     own.error = error;

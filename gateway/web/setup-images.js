@@ -2,12 +2,15 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
+import { enlargeable } from "./enlarge.js";
 import { annotated, pictureOf } from "./figure.js";
 import { ask, call, changed, may } from "./live.js";
-import { getRecords, recordPath, tile, unreachable } from "./records.js";
+import { getRecords, hasImage, tile, unreachable } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { preview, testCamera } from "./setup-camera.js";
-import { setupLink } from "./setup-draft.js";
+import { addImage, collector, imageOfRecord, imagesPath, isOfRecipe, keptImages, offers } from "./setup-collect.js";
+import { recipeOf } from "./setup-draft.js";
+import { setupLink } from "./stations.js";
 import { choice, confirmation, confirmButton, dropArea, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
@@ -24,7 +27,7 @@ const PAGE = 12;
 /** @type {Label[]} */
 const LABELS = ["good", "bad"];
 
-const fresh = (station = "") => ({ station, source: "camera", shown: { good: PAGE, bad: PAGE }, cursor: "", chosen: /** @type {Set<string>} */ (new Set()), waiting: 0, problems: /** @type {string[]} */ ([]) });
+const fresh = (key = "") => ({ key, source: "camera", shown: { good: PAGE, bad: PAGE }, cursor: "", chosen: /** @type {Set<string>} */ (new Set()), waiting: 0, problems: /** @type {string[]} */ ([]) });
 let page = fresh();
 
 /** Images are added in the order of the clicks. */
@@ -36,14 +39,11 @@ export const examples = ({ teaching }, label) => teaching.data?.images.filter((/
 /** @param {Setup} setup */
 export const isDone = (setup) => examples(setup, "good").length >= GOOD_MIN;
 
-/** @param {string} station */
-const imagesPath = (station) => `/v1/teaching/${encodeURIComponent(station)}/images`;
-
-/** A collected image. @param {string} station @param {string} id @param {number[] | undefined} region */
-export function thumbnail(station, id, region) {
-  const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(`${imagesPath(station)}/${id}`, { signal })).blob());
+/** A collected image. @param {Setup} setup @param {string} id @param {import("./recipes.js").Recipe["region"]} region */
+export function thumbnail({ set }, id, region) {
+  const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(imagesPath(set, id), { signal })).blob());
   const { data, error } = resource(`example ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
-  return h("span", { class: "frame" }, data?.width ? annotated(data, { region }, { alt: "" }) : (data || error) && h("span", null, data ? t.noPreview : t.noImage));
+  return data?.width ? enlargeable(id, annotated(data, { region }, { alt: "" })) : h("span", { class: "frame" }, (data || error) && h("span", null, data ? t.noPreview : t.noImage));
 }
 
 /** @param {Partial<typeof page>} next */
@@ -52,33 +52,34 @@ function setPage(next) {
   changed();
 }
 
-/** Adds images. Each that is rejected or already there is named. @param {Setup} setup @param {Label} label @param {[string, Promise<Blob> | (() => Promise<Blob>)][]} files */
+/** Adds images. Each that is rejected or already there is named. @param {Setup} setup @param {Label} label @param {[string, Promise<Blob> | (() => Promise<Blob>), string?][]} files Each with its name, and its record if it has one. */
 function add(setup, label, files) {
   const own = page;
   const known = new Set(examples(setup, label).map(({ id }) => id));
   setPage({ waiting: own.waiting + files.length, problems: [] });
-  for (const [name, source] of files) {
+  for (const [name, source, record] of files) {
     queue = queue.then(async () => {
       try {
         const body = await (typeof source === "function" ? source() : source);
-        const { id } = await (await ask(`${imagesPath(own.station)}?label=${label}`, { method: "POST", headers: { "Content-Type": "application/octet-stream" }, body })).json();
+        const id = await addImage(setup, label, body, record);
         if (known.has(id)) own.problems.push(`${name}: ${t.alreadyThere}`);
         known.add(id);
       } catch (error) {
         own.problems.push(`${name}: ${/** @type {Error} */ (error).message}`);
       }
       own.waiting--;
-      expire(setup.teaching);
+      changed();
     });
   }
 }
 
 /** @param {Setup} setup */
 export function view(setup) {
-  const { name } = setup.draft.settings;
-  if (page.station !== name) page = fresh(name);
+  const key = JSON.stringify(setup.set);
+  if (page.key !== key) page = fresh(key);
   const sources = { camera: fromCamera, files: fromFiles, ...(may("records") && { records: fromRecords }) };
   return [
+    offers(setup),
     h(
       "section",
       { key: "source", class: "panel" },
@@ -98,10 +99,10 @@ const addButtons = (choose, isIdle) => h("div", { class: "actions add" }, LABELS
 /** @param {Setup} setup @returns {import("./dom.js").Child} */
 function fromCamera(setup) {
   const { draft } = setup;
-  const { figure, picture, hasFailed } = preview(draft, (shown) => annotated(shown, { region: draft.settings.region }, { alt: t.liveImage }));
+  const { figure, picture, hasFailed } = preview(draft, (shown) => annotated(shown, { region: recipeOf(draft).region }, { alt: t.liveImage }));
   // Taken at the click, and not when its turn comes: the next part may be there by then.
   const take = (/** @type {Label} */ label) => add(setup, label, [[t.camera, testCamera(draft).then((response) => response.blob())]]);
-  return [figure, draft.attempt === 0 || hasFailed ? h("p", null, h("a", { href: setupLink(draft.name, "camera") }, t.connectFirst)) : addButtons(take, !picture)];
+  return [figure, draft.attempt === 0 || hasFailed ? h("p", null, h("a", { href: setupLink(draft.name, "camera") }, t.connectFirst)) : [addButtons(take, !picture), collector(setup, "camera")]];
 }
 
 /** @param {Setup} setup */
@@ -112,15 +113,15 @@ function fromFiles(setup) {
 
 /** @param {Setup} setup */
 function fromRecords(setup) {
-  const { station, cursor, chosen } = page;
+  const [{ station }, { cursor, chosen }] = [setup.set, page];
   // The page holds still while parts are being chosen.
   const { data, error } = resource(`examples ${station} ${cursor}`, chosen.size > 0 || cursor ? Infinity : 2000, (signal) => getRecords("", { station, cursor, limit: 2 * PAGE }, signal));
   /** @type {import("./records.js").PartRecord[]} */
-  const records = data?.records.filter((/** @type {any} */ record) => record.image) ?? [];
+  const records = data?.records.filter((/** @type {any} */ record) => hasImage(record) && isOfRecipe(setup, record)) ?? [];
   const selection = { has: (/** @type {string} */ id) => chosen.has(id), toggle: (/** @type {string} */ id) => setPage({ chosen: chosen.delete(id) ? chosen : chosen.add(id) }) };
   /** @param {Label} label */
   const copy = (label) => {
-    add(setup, label, [...chosen].map((id) => [`${t.part} ${records.find((record) => record.id === id)?.part ?? id}`, async () => (await ask(`${recordPath(id)}/image`)).blob()]));
+    add(setup, label, [...chosen].map((id) => [`${t.part} ${records.find((record) => record.id === id)?.part ?? id}`, () => imageOfRecord(id), id]));
     setPage({ chosen: new Set() });
   };
   const turn = (/** @type {string} */ label, /** @type {string} */ to) => h("button", { class: "quiet", onclick: () => setPage({ cursor: to, chosen: new Set() }) }, label);
@@ -137,22 +138,23 @@ function fromRecords(setup) {
       data?.next && turn(t.older, data.next),
     ),
     records.length > 0 && addButtons(copy, chosen.size === 0),
+    setup.station && [collector(setup, "line"), h("div", { key: "kept", class: "fields" }, keptImages(setup.draft))],
   ];
 }
 
 /** @param {Setup} setup @param {Label} label */
 function collected(setup, label) {
-  const { station, shown } = page;
+  const { shown } = page;
   const [all, other] = [examples(setup, label), label === "good" ? "bad" : "good"];
   /** @param {Example[]} images @param {string | null} to */
   const relabel = async (images, to) => {
-    await call("teaching.label", { station, images: images.map(({ id }) => id), label: to });
+    await call("teaching.label", { ...setup.set, images: images.map(({ id }) => id), label: to });
     expire(setup.teaching);
   };
   /** @param {Example} image */
   const one = (image) => {
     const button = (/** @type {string} */ text, /** @type {string | null} */ to) => h("button", { class: "link", onclick: () => relabel([image], to).catch(({ message }) => setPage({ problems: [message] })) }, text);
-    return h("li", { key: image.id, class: "part" }, thumbnail(station, image.id, setup.draft.settings.region), h("span", { class: "line" }, button(t.moveTo[other], other), button(t.remove, null)));
+    return h("li", { key: image.id, class: "part" }, thumbnail(setup, image.id, recipeOf(setup.draft).region), h("span", { class: "line" }, button(t.moveTo[other], other), button(t.remove, null)));
   };
   const missing = label === "good" ? GOOD_MIN - all.length : 0;
   return h(

@@ -1,9 +1,10 @@
 /** The fourth step: what triggers the station, the register map, and the handshake as it happens. */
 
 import { h } from "./dom.js";
-import { apply, edit, field, isApplied } from "./setup-draft.js";
-import { applyResult } from "./setup-review.js";
+import { applyResult } from "./setup-compare.js";
+import { apply, edit, field, isApplied, recipesOf } from "./setup-draft.js";
 import { SIDES, signals } from "./station-panels.js";
+import { setupLink } from "./stations.js";
 import { state, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
@@ -41,9 +42,25 @@ const KINDS = {
 };
 
 /** @param {import("./setup.js").Setup} setup */
-export function isDone({ draft: { settings } }) {
-  const keys = KINDS[settings.trigger?.kind]?.keys;
+export function isDone({ draft: { settings, stored }, station }) {
+  const { keys, address } = KINDS[settings.trigger?.kind] ?? {};
+  // Only a connection proves a PLC's settings.
+  if (address) return Boolean(station?.plc?.connected) && JSON.stringify(settings.trigger) === JSON.stringify(stored.settings?.trigger);
   return Boolean(keys) && Object.entries(keys).every(([key, { required }]) => !required || key in settings.trigger);
+}
+
+/** The offsets of a part's recipe, and of its result's. */
+const [RECIPE, RESULT_RECIPE] = [3, 9];
+
+/** What a line's triggers have to send after Apply, if those that it has now could fail. @param {import("./setup-draft.js").Draft} draft */
+export function triggerChange({ settings, stored }) {
+  const [before, numbers, trigger] = [Object.keys(stored.line ?? {}), Object.keys(recipesOf(settings)), settings.trigger ?? {}];
+  const { address } = KINDS[trigger.kind] ?? {};
+  const hasOtherRegisters = address && before.length > 0 && !settings.recipes !== !stored.settings?.recipes;
+  if (!hasOtherRegisters && before.every((one) => numbers.includes(one))) return undefined;
+  if (!address) return settings.recipes ? t.acceptCallRecipes(numbers.join(", ")) : t.acceptCallNoRecipe;
+  const [own, result] = [RECIPE, RESULT_RECIPE].map((offset) => address(trigger, (trigger.base ?? 0) + offset, offset === RECIPE));
+  return settings.recipes ? t.acceptPlcRecipes(numbers.join(", "), own, result) : t.acceptPlcNoRecipe(own);
 }
 
 /** @param {import("./setup.js").Setup} setup */
@@ -51,10 +68,13 @@ export function view({ draft, station }) {
   const { settings } = draft;
   const trigger = settings.trigger ?? {};
   const { keys, address } = KINDS[trigger.kind] ?? KINDS.call;
+  // A line that gives verdicts changes only after a review.
+  const isJudging = Object.keys(draft.stored.line ?? {}).length > 0;
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
     event.preventDefault();
-    apply(draft, "plc");
+    if (isJudging) location.hash = setupLink(draft.name, "review");
+    else apply(draft, { step: "plc", accept: true });
   };
   // A client of the PLC has a block for each member.
   const hasTwoBlocks = Boolean(settings.standby) && "address" in keys;
@@ -69,7 +89,7 @@ export function view({ draft, station }) {
       field(trigger, "kind", { options: Object.keys(KINDS).map((kind) => [kind, t.protocols[kind]]) }, ({ kind }) => edit(draft, { trigger: { kind } })),
       Object.entries(/** @type {Record<string, Look>} */ ({ ...keys, ...standbyKeys })).map(([key, look]) => field(trigger, key, look, (values) => edit(draft, values, trigger))),
       field(settings, "deadline", { placeholder: "1s", hint: t.deadlineWhy }, (values) => edit(draft, values)),
-      address && !isApplied(draft) && h("div", { key: "apply" }, h("button", { "aria-disabled": String(Boolean(draft.isBusy)) }, t.applyAndConnect), h("small", { class: "below" }, t.applyAndConnectWhy)),
+      address && !isJudging && !isApplied(draft) && h("div", { key: "apply" }, h("button", { "aria-disabled": String(Boolean(draft.isBusy)) }, t.applyAndConnect), h("small", { class: "below" }, t.applyAndConnectWhy)),
       applyResult(draft),
     ),
     h(

@@ -5,25 +5,29 @@ import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { serves } from "./health.js";
 import { ask, call, changed, news } from "./live.js";
+import { STEP, SUGGESTED, report } from "./report.js";
 import { expire, resource } from "./resource.js";
-import { edit, field, setupLink } from "./setup-draft.js";
-import { GOOD_MIN, examples } from "./setup-images.js";
-import { verdictsOf } from "./tasks.js";
-import { SUGGESTED, report } from "./threshold.js";
-import { choice, command, confirmation, confirmButton, dropArea, formData, state, trouble } from "./widgets.js";
-import { duration, t } from "./words.js";
+import { offers } from "./setup-collect.js";
+import { edit, editRecipe, field, recipeOf, recipesOf } from "./setup-draft.js";
+import { GOOD_MIN, examples, thumbnail } from "./setup-images.js";
+import { inEffect, lineOf } from "./setup-recipes.js";
+import { setupLink } from "./stations.js";
+import { findsAnomalies, verdictsOf } from "./tasks.js";
+import { choice, command, dropArea, formData, state, trouble } from "./widgets.js";
+import { t } from "./words.js";
 
 /** @typedef {import("./setup.js").Setup} Setup */
+/** @typedef {import("./report.js").Taught} Taught */
 
 /** How often the models to choose from are loaded, in milliseconds. */
 const MODELS_EVERY = 5000;
 
-/** `result` tells one run's result from another, and `published` is the version that was made of it. */
-const fresh = (station = "") => ({ station, way: "teach", size: "224", recipe: "", result: "", threshold: SUGGESTED, isBusy: false, note: "", published: "", error: /** @type {unknown} */ (undefined) });
+/** `tried` is the threshold that was chosen for a result before it is in the draft. */
+const fresh = (key = "") => ({ key, way: "teach", size: "224", switches: /** @type {Record<string, boolean | undefined>} */ ({}), shown: "latest", tried: { id: "", threshold: SUGGESTED }, isBusy: false, note: "", error: /** @type {unknown} */ (undefined) });
 let page = fresh();
 
 /** @param {Setup} setup */
-export const isDone = ({ draft: { settings } }) => Boolean(settings.model || settings.recipes);
+export const isDone = ({ draft }) => Object.values(recipesOf(draft.settings)).every(({ model }) => model);
 
 /** @param {Partial<typeof page>} next */
 function setPage(next) {
@@ -40,31 +44,63 @@ async function act({ teaching }, action) {
   expire(teaching);
 }
 
-/** Makes it the station's model, or that of the chosen recipe. @param {Setup} setup @param {string} model @param {string[]} verdicts */
-function use({ draft }, model, [pass, fail]) {
-  const { recipes } = draft.settings;
+/** Gives the recipe a model. @param {Setup} setup @param {import("./recipes.js").Recipe} keys @param {string[]} verdicts @param {string} [taught] */
+function use({ draft }, keys, [pass, fail], taught) {
+  if (taught) draft.taught[draft.recipe] = taught;
+  else delete draft.taught[draft.recipe];
+  editRecipe(draft, { version: undefined, threshold: undefined, ...keys });
   // Recipes share the station's two words.
-  if (recipes) edit(draft, { recipes: { ...recipes, [page.recipe || Object.keys(recipes)[0]]: model } });
-  else edit(draft, { model, pass: pass === "OK" ? undefined : pass, fail: fail === "NOK" ? undefined : fail, ...(!model && { record: true }) });
+  if (!draft.settings.recipes) edit(draft, { pass: pass === "OK" ? undefined : pass, fail: fail === "NOK" ? undefined : fail, ...(!keys.model && { record: true }) });
 }
 
 /** @param {Setup} setup */
 export function view(setup) {
-  const { name, model, recipes } = setup.draft.settings;
-  if (page.station !== name) page = fresh(name);
-  const current = recipes ? recipes[page.recipe || Object.keys(recipes)[0]] : model;
-  const recipeField = recipes && field({ recipe: page.recipe }, "recipe", { options: Object.entries(recipes).map(([number, own]) => [number, `${number}: ${own}`]) }, ({ recipe }) => setPage({ recipe }));
+  const { draft, set, teaching } = setup;
+  const key = JSON.stringify(set);
+  if (page.key !== key) page = fresh(key);
+  const { running, error, interrupted, taught, backbone_url } = teaching.data ?? {};
   const ways = choice(t.model, [["teach", t.teachNew], ["existing", t.useExisting]], page.way, (way) => setPage({ way }));
-  if (page.way === "existing") return h("section", { key: "start", class: "panel" }, recipeField, ways, existing(setup, current));
-  const { running, error, taught, backbone_url } = setup.teaching.data ?? {};
+  const current = reportOfDraft(setup);
+  const isRunning = running?.station === set.station && running.recipe === set.recipe;
+  const latest = page.way === "teach" && taught && !isRunning && identityOf(taught) !== identityOf(current.taught) ? taught : undefined;
+  const start = [
+    running ? progress(setup, running, isRunning) : startForm(setup),
+    interrupted && !running && h("p", { key: "interrupted", class: "notice", role: "alert" }, shape("warn"), " ", t.teachingInterrupted),
+    trouble(page.error ?? teaching.error ?? (error && !interrupted && { message: error })),
+    backbone_url && !running && backbone(setup, backbone_url, /download|backbone/.test(error ?? "")),
+  ];
+  const isLatest = latest && (page.shown === "latest" || current.threshold === undefined);
   return [
-    h("section", { key: "start", class: "panel" }, recipeField, ways, running ? progress(setup, running) : startForm(setup, taught?.model ?? current ?? name), trouble(page.error ?? setup.teaching.error ?? (error && { message: error })), backbone_url && !running && backbone(setup, backbone_url, /download|backbone/.test(error ?? ""))),
-    taught && running?.station !== name && result(setup, taught),
+    offers(setup),
+    h("section", { key: "start", class: "panel" }, ways, page.way === "existing" ? existing(setup) : start),
+    (latest || current.threshold !== undefined) &&
+      h(
+        "section",
+        { key: "result", class: "panel taught" },
+        h("div", { key: "title", class: "toolbar" }, h("h2", null, latest || current.taught ? t.teachingReport : t.threshold), latest && current.threshold !== undefined && choice(t.teachingReport, [["latest", t.latestResult], ["draft", t.draftsModel]], page.shown, (shown) => setPage({ shown }))),
+        isLatest ? latestResult(setup, latest, current) : draftsModel(setup, current),
+      ),
+    trouble(draft.taught[draft.recipe] && teaching.data && draft.taught[draft.recipe] !== taught?.id && { message: t.taughtOutdated }),
   ];
 }
 
-/** @param {Setup} setup @param {string | undefined} current */
-function existing(setup, current) {
+/** Tells one result from another: further bad images may leave the graph as it is. @param {Taught | undefined} taught */
+const identityOf = (taught) => taught && JSON.stringify([taught.id, taught.model, taught.good, taught.bad]);
+
+/** The report of the draft's model, if it was taught, and its threshold, if it takes one. @param {Setup} setup @returns {{taught?: Taught, threshold?: number}} */
+function reportOfDraft({ draft, teaching }) {
+  const [{ model }, { version, threshold }, waiting] = [recipeOf(draft), inEffect(draft), draft.taught[draft.recipe]];
+  if (waiting) return waiting === teaching.data?.taught?.id ? { taught: teaching.data.taught, threshold: threshold ?? SUGGESTED } : {};
+  const wanted = version ?? Math.max(0, ...news.models.filter((one) => one.name === model && serves(one)).map((one) => Number(one.version)));
+  const { data } = model && wanted ? resource(`report ${model} ${wanted}`, Infinity, () => call("teaching.report", { model, version: String(wanted) })) : { data: undefined };
+  const takesThreshold = data?.taught || recipeOf(draft).threshold || news.models.some((one) => one.name === model && findsAnomalies(one));
+  return takesThreshold ? { taught: data?.taught ?? undefined, threshold: threshold ?? data?.threshold ?? undefined } : {};
+}
+
+/** @param {Setup} setup */
+function existing(setup) {
+  const { draft } = setup;
+  const recipe = recipeOf(draft);
   // The feed leaves out the verdicts.
   const { data, error } = resource("models in full", MODELS_EVERY, () => call("models.list"));
   if (!data) return trouble(error);
@@ -72,35 +108,68 @@ function existing(setup, current) {
   const models = data.models.filter(serves).sort((/** @type {any} */ a, /** @type {any} */ b) => a.version - b.version);
   const verdicts = new Map(models.filter((model) => model.tasks?.includes("predict")).map((model) => [model.name, verdictsOf(model)]));
   const usable = [...verdicts].filter(([, words]) => words.length === 2).map(([name]) => [name, name]).sort();
-  const options = setup.draft.settings.recipes ? usable : [["", t.noModelRecords], ...usable];
-  return h("div", { key: "existing", class: "fields" }, field({ model: current }, "model", { options, hint: t.existingWhy }, ({ model }) => use(setup, model, verdicts.get(model) ?? [])));
+  const options = [["", draft.settings.recipes ? "–" : t.noModelRecords], ...usable];
+  const isKnown = verdicts.has(recipe.model ?? "");
+  /** @type {{version: string, state: string}[]} */
+  const all = (isKnown && resource(`history ${recipe.model}`, MODELS_EVERY, () => call("models.history", { model: recipe.model })).data?.versions) || [];
+  const versions = all.filter((one) => one.state !== "removed").map(({ version }) => [version, version]);
+  /** @param {import("./recipes.js").Recipe} keys */
+  const choose = (keys) => use(setup, keys, verdicts.get(keys.model ?? "") ?? []);
+  return h(
+    "div",
+    { key: "existing", class: "fields" },
+    field(recipe, "model", { options, hint: t.existingWhy }, ({ model }) => choose({ model: model || undefined })),
+    isKnown && !draft.taught[draft.recipe] && field(recipe, "version", { type: "number", options: [["", t.newestVersion], ...versions] }, ({ version }) => editRecipe(draft, { version: version || undefined })),
+  );
 }
 
-/** @param {Setup} setup @param {string} model */
-function startForm(setup, model) {
+/** A name under which teaching replaces no model of another recipe. @param {Setup} setup */
+function proposedName({ draft, set, teaching }) {
+  const [{ model }, line] = [recipeOf(draft), lineOf(draft)];
+  const others = Object.entries(recipesOf(draft.settings)).flatMap(([number, other]) => (number === draft.recipe ? [] : [other.model]));
+  const base = set.recipe ? `${set.station}-${set.recipe}` : set.station;
+  const taken = new Set([...others, ...news.models.map(({ name }) => name)]);
+  const isOwn = (/** @type {string | undefined} */ name) => name && (name === line?.model ? !others.includes(name) && (dependents(name)?.length ?? 0) <= 1 : !taken.has(name));
+  const unused = Array.from({ length: taken.size + 1 }, (_, at) => (at ? `${base}-${at + 1}` : base)).find((name) => !taken.has(name));
+  return [teaching.data?.taught?.model, model, line?.model].find(isOwn) ?? unused;
+}
+
+/** @param {Setup} setup */
+function startForm(setup) {
   const { draft } = setup;
   const [good, bad] = [examples(setup, "good").length, examples(setup, "bad").length];
   if (good < GOOD_MIN) return setup.teaching.data && h("p", null, t.moreGoodNeeded(GOOD_MIN - good), " ", h("a", { href: setupLink(draft.name, "images") }, t.setupSteps.images));
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
     const fields = formData(event);
-    page.size = fields.size;
+    Object.assign(page, { size: fields.size, shown: "latest" });
     // An empty region is the whole image, also where the running station still has one.
-    act(setup, () => call("teaching.start", { station: page.station, model: fields.model, size: Number(fields.size), region: draft.settings.region ?? [] }));
+    act(setup, () => call("teaching.start", { ...setup.set, model: fields.model, size: Number(fields.size), ...page.switches, region: recipeOf(draft).region ?? [] }));
   };
   return h(
     "form",
     { key: "form", class: "row", onsubmit },
-    h("label", null, t.modelName, h("input", { name: "model", required: true, value: model, autocomplete: "off", spellcheck: "false" })),
+    h("label", null, t.modelName, h("input", { name: "model", required: true, value: proposedName(setup), autocomplete: "off", spellcheck: "false" })),
     h("label", null, t.resolution, h("select", { name: "size", value: page.size }, Object.entries(t.resolutions).map(([value, text]) => h("option", { value }, text)))),
+    Object.keys(t.checkNames).map(checkSwitch),
+    setup.teaching.data.taught?.odd.length > 0 && h("label", { key: "odd", class: "radio" }, h("input", { type: "checkbox", checked: Boolean(page.switches.keep_odd), onchange: (/** @type {any} */ { target }) => setSwitch("keep_odd", target.checked) }), t.keepOdd),
     h("button", { class: setup.teaching.data.taught ? "quiet" : "main", "aria-disabled": String(page.isBusy) }, setup.teaching.data.taught ? t.teachAgain : t.teach),
-    h("p", { class: "small" }, t.teachFrom(good, bad)),
+    h("p", { class: "small" }, t.teachFrom(good, bad), " ", t.checksWhy),
   );
 }
 
-/** @param {Setup} setup @param {{station: string, step: string, done: number, total: number}} running */
-function progress(setup, { station, step, done, total }) {
-  if (station !== page.station) return h("p", { key: "other", role: "status" }, t.teachingOther(station));
+/** @param {string} name @param {boolean | undefined} isOn */
+const setSwitch = (name, isOn) => setPage({ switches: { ...page.switches, [name]: isOn } });
+
+/** @param {string} check */
+function checkSwitch(check) {
+  const onchange = (/** @type {any} */ { target }) => setSwitch(check, target.value === "auto" ? undefined : target.value === "true");
+  return h("label", { key: check }, t.checkNames[check], h("select", { value: String(page.switches[check] ?? "auto"), onchange }, Object.entries(t.switchStates).map(([value, text]) => h("option", { value }, text))));
+}
+
+/** @param {Setup} setup @param {{station: string, recipe: number, step: string, done: number, total: number}} running @param {boolean} isOwn */
+function progress(setup, { station, recipe, step, done, total }, isOwn) {
+  if (!isOwn) return h("p", { key: "other", role: "status" }, t.teachingOther(recipe ? `${station}, ${t.recipe} ${recipe}` : station));
   const text = t.teachingSteps[step] ?? t.teachingSteps.starting;
   return h(
     "div",
@@ -124,34 +193,49 @@ function backbone(setup, url, isNeeded) {
   return h("details", { key: "backbone", open: isNeeded }, h("summary", null, t.offline), h("p", { class: "small" }, t.backboneWhy), command(url), dropArea({ label: page.isBusy ? t.uploading : t.dropBackbone, isSmall: true }, send), h("p", { role: "status" }, page.note && state("good", page.note)));
 }
 
-/** @param {Setup} setup @param {import("./threshold.js").Taught} taught */
-function result(setup, taught) {
-  const { model, region, good, bad, patch_pixels, part_ms, near_duplicates, notes } = taught;
-  const id = JSON.stringify([model, good, bad]);
-  if (page.result !== id) Object.assign(page, { result: id, threshold: SUGGESTED, published: "" });
-  const { station, threshold, published } = page;
-  const exists = news.models.some(({ name }) => name === model);
-  const publish = async () => {
-    const { version } = await call("teaching.publish", { station, threshold, replace: exists });
-    use(setup, model, []);
-    setPage({ published: version });
-  };
-  const users = exists ? dependents(model)?.join(", ") : "";
+/** @param {Setup} setup @param {Taught} taught */
+const hasSameRegion = ({ draft }, { region }) => String(region ?? "") === String(recipeOf(draft).region ?? "");
+
+/** A report, with what has changed since. @param {Setup} setup @param {Taught} taught @param {number} threshold @param {(threshold: number) => void} set @param {import("./dom.js").Child} actions */
+function result(setup, taught, threshold, set, actions) {
+  const { region, good, bad, odd } = taught;
   const ids = (/** @type {{id: string}[]} */ images) => images.map((image) => image.id).sort().join();
-  const isSameRegion = String(region ?? "") === String(setup.draft.settings.region ?? "");
   // Images that teaching left out have a note of their own.
-  const hasSameImages = ids(bad) === ids(examples(setup, "bad")) && ids(good) === ids(examples(setup, "good"));
-  const warnings = [!isSameRegion && t.regionChanged, !hasSameImages && t.imagesChanged, bad.length === 0 && t.missedDefectsUnknown, near_duplicates > 0 && t.nearDuplicates(near_duplicates)];
-  const useButton = exists ? confirmButton("replace", t.useModel) : h("button", { class: "main", "aria-disabled": String(page.isBusy), onclick: () => act(setup, publish) }, t.useModel);
-  return h(
-    "section",
-    { key: "result", class: "panel taught" },
-    h("div", { class: "toolbar" }, h("h2", null, t.teachingReport), h("span", { class: "small" }, t.perPart(duration(part_ms * 1000), patch_pixels.map(Math.round).join(" × ")))),
-    warnings.map((text) => text && h("p", { class: "notice" }, shape("warn"), " ", text)),
-    report(station, taught, threshold, (next) => setPage({ threshold: next, published: "" }), [
-      h("div", { key: "use", class: "actions" }, published ? h("p", { role: "status" }, state("good", t.modelInUse(model, published))) : isSameRegion && useButton),
-      confirmation("replace", [t.replaceAsk(model), users && t.usedBy(users)].join(" ").trim(), t.replace, publish),
-    ]),
-    notes.length > 0 && h("ul", { class: "small notes", lang: "en" }, notes.map((note) => h("li", null, note))),
-  );
+  const hasSameImages = ids(bad) === ids(examples(setup, "bad")) && ids([...good, ...odd.filter(({ kept }) => !kept)]) === ids(examples(setup, "good"));
+  const known = new Set(setup.teaching.data?.images.map((/** @type {any} */ { id }) => id));
+  const line = lineOf(setup.draft);
+  return [
+    [!hasSameRegion(setup, taught) && t.regionChanged, setup.teaching.data && !hasSameImages && t.imagesChanged].map((text) => text && h("p", { key: text, class: "notice" }, shape("warn"), " ", text)),
+    report(taught, threshold, {
+      set,
+      actions: h("div", { key: "use", class: "actions" }, actions),
+      line: line?.model === taught.model ? (line.threshold ?? line.serving_threshold) : undefined,
+      thumbnail: (id) => (known.has(id) ? thumbnail(setup, id, region) : h("span", { class: "frame" }, h("span", null, t.noImage))),
+    }),
+  ];
+}
+
+/** A result that is not in the draft. @param {Setup} setup @param {Taught} taught @param {ReturnType<typeof reportOfDraft>} current */
+function latestResult(setup, taught, current) {
+  const { id, model } = taught;
+  const recipe = recipeOf(setup.draft);
+  // The recipe keeps its threshold, unless that is on the scale of a model that was not taught.
+  const kept = current.taught || recipe.model === model ? (current.threshold ?? recipe.threshold) : undefined;
+  const threshold = page.tried.id === id ? page.tried.threshold : (kept ?? SUGGESTED);
+  const isForeign = lineOf(setup.draft)?.model !== model && news.models.some(({ name }) => name === model);
+  return result(setup, taught, threshold, (next) => setPage({ tried: { id, threshold: next } }), [
+    isForeign && h("p", { key: "foreign", class: "notice" }, shape("warn"), " ", t.modelExists(model)),
+    hasSameRegion(setup, taught) && h("button", { key: "use", class: "main", onclick: () => use(setup, { model, threshold }, [], id) }, t.useModel),
+  ]);
+}
+
+/** Its threshold needs no teaching. @param {Setup} setup @param {ReturnType<typeof reportOfDraft>} current */
+function draftsModel(setup, { taught, threshold = SUGGESTED }) {
+  const { draft } = setup;
+  const set = (/** @type {number} */ next) => editRecipe(draft, { threshold: next });
+  const onchange = (/** @type {any} */ { target }) => target.reportValidity() && set(Number(target.value));
+  const typed = h("label", { key: "typed" }, t.threshold, h("input", { type: "number", required: true, min: STEP, max: 1 - STEP, step: STEP, value: String(threshold), onchange }));
+  // The button that had the focus is gone.
+  const waiting = draft.taught[draft.recipe] && h("p", { key: "waiting", role: "status", tabindex: -1, mount: (/** @type {HTMLElement} */ it) => document.activeElement === document.body && it.focus({ preventScroll: true }) }, state("idle", t.modelInDraft));
+  return taught ? result(setup, taught, threshold, set, [typed, waiting]) : typed;
 }

@@ -3,20 +3,25 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { call, may, news } from "./live.js";
+import { engineerHint } from "./login.js";
 import { resource } from "./resource.js";
 import * as camera from "./setup-camera.js";
-import { openDraft, setupLink } from "./setup-draft.js";
+import { edit, isApplied, openDraft, recipesOf, startFrom } from "./setup-draft.js";
+import { historyOf } from "./setup-history.js";
 import * as images from "./setup-images.js";
 import * as plc from "./setup-plc.js";
+import { recipePanel } from "./setup-recipes.js";
 import * as review from "./setup-review.js";
 import * as teach from "./setup-teach.js";
-import { command, trouble } from "./widgets.js";
+import { setupLink, stationLink } from "./stations.js";
+import { trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /**
- * What a step gets. `station` is the one that runs under this name, and `teaching` has the response of `teaching.get`.
+ * What a step gets. `station` is the one that runs under this name, `set` names the images of the recipe that is
+ * shown, and `teaching` has the response of `teaching.get` for them.
  * @typedef {{draft: import("./setup-draft.js").Draft, station?: import("./stations.js").Station,
- *   teaching: import("./resource.js").Resource}} Setup
+ *   set: {station: string, recipe: number}, teaching: import("./resource.js").Resource}} Setup
  */
 
 /** @type {Record<string, {view: (setup: Setup) => import("./dom.js").Child, isDone: (setup: Setup) => boolean}>} */
@@ -29,21 +34,27 @@ const NAME = /^[A-Za-z0-9][\w.-]{0,47}$/;
 
 /** @param {string} name Empty for a new station. @param {Record<string, string>} query */
 export function view(name, query) {
-  const title = h("div", { key: "title", class: "title" }, h("h1", null, name ? t.changeStation(name) : t.addStation));
+  const isHistory = Boolean(name) && query.step === "history";
+  const links = name && h("div", { class: "actions" }, h("a", { class: "button", href: stationLink(name) }, t.showStation), h("a", { class: "button", href: setupLink(name, isHistory ? "" : "history") }, isHistory ? t.change : t.history));
+  const title = h("div", { key: "title", class: "title" }, h("h1", null, isHistory ? t.historyOf(name) : name ? t.changeStation(name) : t.addStation), links);
   if (!news.at) return title;
-  if (!may("stations.manage")) return [title, h("div", { class: "empty" }, h("p", null, t.setupNeedsLogin), command("lineside login --role engineer"))];
+  if (!may("stations.manage")) return [title, engineerHint()];
   const { here, hosts = [] } = news.caller?.keys ?? {};
   if (!here) return [title, news.caller && elsewhere(name, hosts)];
   const { draft, error } = openDraft(name);
   if (!draft) return [title, trouble(error)];
+  if (isHistory) return [title, historyOf(draft)];
 
+  const numbers = Object.keys(recipesOf(draft.settings));
+  draft.recipe = [query.recipe, draft.recipe].find((number) => numbers.includes(number)) ?? numbers[0];
   const own = draft.settings.name ?? "";
   const station = resource("stations", EVERY, () => call("stations.list")).data?.stations.find((/** @type {any} */ one) => one.name === own);
   // The images of a new station must not join those of another one.
   const isTaken = !name && Boolean(station) && !draft.isBusy;
   const isNamed = NAME.test(own) && !isTaken;
-  const teaching = resource(`teaching ${own}`, EVERY, async () => (isNamed ? call("teaching.get", { station: own }) : undefined));
-  const setup = { draft, station: name ? station : undefined, teaching };
+  const set = { station: own, recipe: Number(draft.recipe) };
+  const teaching = resource(`teaching ${own} ${set.recipe}`, EVERY, async () => (isNamed ? call("teaching.get", set) : undefined));
+  const setup = { draft, station: name ? station : undefined, set, teaching };
   const names = Object.keys(STEPS);
   const step = isNamed && names.includes(query.step) ? query.step : names[0];
   const [before, next] = [-1, 1].map((by) => names[names.indexOf(step) + by]);
@@ -53,9 +64,26 @@ export function view(name, query) {
     title,
     h("ol", { key: "steps", class: "stepper", "aria-label": t.steps }, names.map(tab)),
     trouble(isTaken && { message: t.nameTaken(own) }),
+    name && standing(draft, step),
+    // A first station needs no word of recipes until it has images.
+    (name || draft.settings.recipes ? ["camera", "images", "teach"] : ["teach"]).includes(step) && recipePanel(setup, step),
     h("div", { key: step, class: `step ${step}` }, STEPS[step].view(setup)),
     h("div", { key: "turn", class: "actions turn" }, before && h("a", { class: "button", href: setupLink(name, before) }, t.back), next && isNamed && h("a", { class: "button main", href: setupLink(name, next) }, t.nextStep(t.setupSteps[next]))),
   ];
+}
+
+/** How the draft stands to the line. @param {import("./setup-draft.js").Draft} draft @param {string} step */
+function standing(draft, step) {
+  const { name, revision, stored } = draft;
+  if (revision === stored.revision || draft.isBusy) return h("p", { key: "standing", class: "small standing" }, isApplied(draft) ? t.noDraft : [t.draftWaits, " ", step !== "review" && h("a", { href: setupLink(name, "review") }, t.setupSteps.review)]);
+  // The review then lists what the draft would take back.
+  const keep = () => edit(Object.assign(draft, { revision: stored.revision }), {});
+  return h(
+    "div",
+    { key: "outdated", class: "notice fields standing", role: "alert" },
+    h("p", null, shape("warn"), " ", t.draftOutdated),
+    h("div", { class: "actions" }, h("button", { onclick: () => startFrom(draft, stored.settings ?? {}) }, t.startFromLine), h("button", { class: "quiet", onclick: keep }, t.keepDraft)),
+  );
 }
 
 /** @param {string} station @param {{name: string, http?: string}[]} hosts */

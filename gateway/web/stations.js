@@ -5,9 +5,9 @@ import { h } from "./dom.js";
 import { liveImage } from "./live-image.js";
 import { call, changed, isLoggedIn, may, news } from "./live.js";
 import { loginHint } from "./login.js";
-import { getRecords, partsLink, recordingHint, tile, unreachable, verdictTag } from "./records.js";
+import { recipeSummary, recipeTitle } from "./recipes.js";
+import { getRecords, partsLink, queryOf, recordingHint, tile, unreachable, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
-import { setupLink } from "./setup-draft.js";
 import { pairLine, standbyPanel } from "./standby.js";
 import { imageCheck, signals, timing } from "./station-panels.js";
 import { facts, formData, state, table, trouble } from "./widgets.js";
@@ -24,16 +24,21 @@ const PARTS = 8;
  *   problems: string[], warnings?: string[], takes_calls?: boolean, camera_triggers?: boolean, deadline_ms?: number,
  *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
  *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean,
- *   active?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
+ *   recipe_details?: Record<string, import("./recipes.js").Recipe>, active?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
  */
 
 /** @type {{station?: string, isBusy?: boolean, error?: unknown}} */
 let trigger = {};
 
-export const exist = () => may("stations.manage") || news.parts.some((row) => row.station) || news.diagnostics.some((one) => one.about === "stations");
+export const hasStations = () => news.parts.some((row) => row.station) || news.diagnostics.some((one) => one.about === "stations");
+
+export const exist = () => may("stations.manage") || hasStations();
 
 /** @param {string} name */
 export const stationLink = (name) => `#stations/${encodeURIComponent(name)}`;
+
+/** @param {string} name Empty for a new station. @param {string} [step] @param {string | number} [recipe] */
+export const setupLink = (name, step, recipe) => `#setup${name && `/${encodeURIComponent(name)}`}${queryOf({ step, recipe })}`;
 
 /** @param {string} model */
 const modelLink = (model) => (model ? h("a", { href: `#models/${encodeURIComponent(model)}` }, model) : t.noModelRecords);
@@ -77,7 +82,7 @@ function page(station, list) {
       { key: "title", class: "title" },
       h("h1", null, name),
       health(station),
-      h("div", { class: "actions" }, may("stations.manage") && h("a", { class: "button", href: setupLink(name) }, t.change), station.takes_calls && triggerForm(station, [list, parts])),
+      h("div", { class: "actions" }, may("stations.manage") && [h("a", { class: "button", href: setupLink(name) }, t.change), h("a", { class: "button", href: setupLink(name, "history") }, t.history)], station.takes_calls && triggerForm(station, [list, parts])),
     ),
     trouble(trigger.error ?? list.error),
     // Below the image, so that it holds still while problems come and go.
@@ -90,10 +95,12 @@ function page(station, list) {
 }
 
 /** @param {Station} station */
-function about({ member, model, recipes = {}, trigger: kind, camera_triggers, counts, last, camera, plc, missed_defects_unknown }) {
+function about({ member, model, recipes = {}, recipe_details: details = {}, trigger: kind, camera_triggers, counts, last, camera, plc, missed_defects_unknown }) {
   /** @param {string} key @param {string} label */
   const count = (key, label) => h("div", null, h("dt", null, label), h("dd", null, number(counts?.[key] ?? 0)));
-  const recipeList = Object.entries(recipes).map(([key, name]) => h("li", { "aria-current": last?.recipe === Number(key) && "true" }, `${key}: `, modelLink(name)));
+  /** @param {string} key @param {string} name */
+  const recipe = (key, name) => [details[key]?.name && `${details[key].name}, `, modelLink(name), details[key] && h("small", { class: "below" }, recipeSummary(details[key]))];
+  const recipeList = Object.entries(recipes).map(([key, name]) => h("li", { "aria-current": last && (last.recipe ?? 0) === Number(key) && "true" }, `${key}: `, recipe(key, name)));
   return [
     h("h2", { class: "outcome" }, last ? [verdictTag(last.result.toLowerCase()), " ", last.part && t.partNamed(last.part)] : t.noPartYet),
     last && h("p", { class: "small" }, [exact(last.time_ms), typeof last.score === "number" && `${t.score} ${score(last.score)}`, last.error?.name].filter(Boolean).join(" · ")),
@@ -102,7 +109,7 @@ function about({ member, model, recipes = {}, trigger: kind, camera_triggers, co
     facts(
       camera && [t.camera, [state(camera.up ? "good" : "bad", t.cameraStates[camera.state] ?? camera.state), h("small", { class: "below" }, camera.source)]],
       plc && [t.plc, [state(plc.connected ? "good" : "bad", plc.connected ? t.connected : t.notConnected), h("small", { class: "below" }, plc.address)]],
-      recipeList.length > 0 ? [t.recipe, h("ul", { class: "recipes" }, recipeList)] : [t.model, modelLink(model)],
+      recipeList.length > 0 ? [t.recipe, h("ul", { class: "recipes" }, recipeList)] : [t.model, recipe("0", model)],
       [t.triggeredBy, camera_triggers ? t.camera : (t.triggerKinds[kind] ?? kind)],
       [t.machine, member],
     ),
@@ -125,7 +132,7 @@ function lastParts({ name: station, standby }, { data, error }) {
 }
 
 /** @param {Station} station @param {(import("./resource.js").Resource | undefined)[]} shown What a part changes. */
-function triggerForm({ name, recipes = {} }, shown) {
+function triggerForm({ name, recipes = {}, recipe_details }, shown) {
   /** @param {SubmitEvent} event */
   const onsubmit = async (event) => {
     const [own, { recipe }] = [trigger, formData(event)];
@@ -136,7 +143,7 @@ function triggerForm({ name, recipes = {} }, shown) {
     own.isBusy = false;
     shown.forEach((one) => one && expire(one));
   };
-  const options = Object.entries(recipes).map(([value, model]) => h("option", { value }, `${value}: ${model}`));
+  const options = Object.entries(recipes).map(([value, model]) => h("option", { value }, recipeTitle(value, recipe_details?.[value] ?? { model }, true)));
   // As everywhere in the web UI, nothing changes without a login.
   return isLoggedIn() && h("form", { class: "actions", onsubmit }, options.length > 0 && h("select", { name: "recipe", "aria-label": t.recipe }, options), h("button", { class: "main", "aria-disabled": String(Boolean(trigger.isBusy)) }, t.trigger));
 }

@@ -30,6 +30,12 @@ const setting = (model, key) => tasksOf(model).flatMap((task) => task.settings ?
 /** @param {import("./live.js").Model} model */
 export const hasHeatmap = (model) => setting(model, "predict.heatmap_output").startsWith('"');
 
+/** Only such a model takes a recipe's threshold. @param {import("./live.js").Model} model */
+export const findsAnomalies = (model) => tasksOf(model).some(({ kind }) => kind === "anomaly detection");
+
+/** The threshold in its settings. @param {import("./live.js").Model} model */
+export const thresholdOf = (model) => Number(setting(model, "predict.threshold")) || undefined;
+
 /** Whether the newest version that serves was taught without bad images. @param {string} name */
 export function areMissedDefectsUnknown(name) {
   const newest = news.models.filter((model) => model.name === name && serves(model)).sort((a, b) => Number(b.version) - Number(a.version))[0];

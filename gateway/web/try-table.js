@@ -5,7 +5,7 @@ import { dropArea, state } from "./widgets.js";
 import { prediction, toneOf } from "./prediction.js";
 import { exampleRow } from "./tasks.js";
 import { pathOf, post, run, runButton, submits, textField, tried } from "./trial.js";
-import { number, score as percent, t } from "./words.js";
+import { number, score as scoreText, t } from "./words.js";
 
 /** Rows of a result that are shown: the page is redrawn every second. */
 const ROWS_MAX = 200;
@@ -46,7 +46,7 @@ function results(rows) {
       null,
       h("th", { scope: "row" }, at + 1),
       h("td", null, label ?? index ?? (values ?? [value]).join("  ")),
-      hasScores && h("td", null, score !== undefined && percent(score)),
+      hasScores && h("td", null, score !== undefined && scoreText(score)),
       hasVerdicts && h("td", null, toneOf(verdict) ? state(toneOf(verdict), verdict) : verdict),
     );
   return [

@@ -21,6 +21,7 @@ const format = (options) => new Intl.NumberFormat(tag, options);
 const whole = format({ maximumFractionDigits: 0 });
 const one = format({ maximumFractionDigits: 1 });
 const three = format({ maximumSignificantDigits: 3 });
+const thousandths = format({ minimumFractionDigits: 3, maximumFractionDigits: 3, useGrouping: false });
 const short = format({ notation: "compact", maximumFractionDigits: 1 });
 const hours = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit" });
 const clockWithSeconds = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit", second: "2-digit" });
@@ -45,8 +46,8 @@ export function share(part) {
   return `${one.format(100 * (part < 1 ? Math.min(part, 0.999) : part))}\u00a0%`;
 }
 
-/** A probability as a share, and a logit as it is. @param {number} n */
-export const score = (n) => (n >= 0 && n <= 1 ? share(Math.min(0.999, Math.max(n, Number.MIN_VALUE))) : digits(n));
+/** Every score and threshold, in thousandths, as the commands print it and a PLC gets it. @param {number} n */
+export const score = (n) => thousandths.format(n);
 
 /** Any number to three digits. @param {number} n */
 export const digits = (n) => three.format(n);

@@ -126,7 +126,7 @@ pub use lineside_node_repository::{
 pub use lineside_node_runtime::{
     backend::ExecutionOverride, library as runtime, threads::yield_to_the_network,
 };
-pub use lineside_node_tasks::{DecodedImage, measure_image, sample_settings};
+pub use lineside_node_tasks::{BIT_DEPTHS, DecodedImage, measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use offline::OfflineSession;

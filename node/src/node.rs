@@ -278,14 +278,33 @@ impl Node {
     }
 
     /// Takes what the cluster adds to the repository from now on. The loader acts on it as on files that were put there.
-    pub fn set_cluster_models(&self, cluster: ClusterModels) {
+    ///
+    /// The pins of stations stay as [`Self::set_station_pins`] has left them.
+    pub fn set_cluster_models(&self, cluster: &ClusterModels) {
+        self.change_cluster(|now| ClusterModels {
+            station_pins: now.station_pins.clone(),
+            ..cluster.clone()
+        });
+    }
+
+    /// Keeps these versions loaded beside the newest, as far as they are here.
+    pub fn set_station_pins(&self, pins: &[VersionId]) {
+        self.change_cluster(|now| ClusterModels { station_pins: pins.to_vec(), ..now.clone() });
+    }
+
+    /// Those versions.
+    #[must_use]
+    pub fn station_pins(&self) -> Vec<VersionId> {
+        self.service.node_state.cluster.load().station_pins.clone()
+    }
+
+    fn change_cluster(&self, change: impl Fn(&ClusterModels) -> ClusterModels) {
         let node_state = &self.service.node_state;
-        if **node_state.cluster.load() == cluster {
-            return;
+        let before = node_state.cluster.rcu(|now| Arc::new(change(now)));
+        if *before != change(&before) {
+            // Full: the loader is about to look.
+            let _full = node_state.cluster_changed.try_send(());
         }
-        node_state.cluster.store(Arc::new(cluster));
-        // Full: the loader is about to look.
-        let _full = node_state.cluster_changed.try_send(());
     }
 
     /// The versions that serve, or would at a request, with their files. [`Self::changed`] tells of changes.

@@ -20,8 +20,8 @@ use lineside_node_repository::{ClusterModels, VersionId};
 use lineside_node_tasks::Request;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
-    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Parameter, PayloadBuilder, RunReport,
-    StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models,
+    ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Parameter, PayloadBuilder,
+    RunReport, StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models,
     split_pieces,
 };
 use tokio::time::Instant;
@@ -153,10 +153,13 @@ impl NodeService {
     ///
     /// # Errors
     /// No version is loaded.
-    pub fn fingerprint(&self, name: &ModelName) -> Result<String, Fault> {
+    pub fn fingerprint(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<String, Fault> {
         let (models, rollout) = (&self.node_state.loaded_models, self.node_state.rollouts.running(name));
-        let usual = models.find(name, None)?;
-        let canary = rollout.and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
+        let usual = models.find(name, version)?;
+        // A call that names its version is never the canary's.
+        let canary = rollout
+            .filter(|_| version.is_none())
+            .and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
         let canary = canary.filter(|canary| canary.id != usual.id);
         Ok([usual].iter().chain(&canary).map(|model| model.fingerprint()).collect())
     }

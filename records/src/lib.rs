@@ -9,6 +9,7 @@
 //!
 //! This crate knows no gateway, no station and no other member.
 
+mod buffer;
 mod database;
 mod error;
 mod health;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::{
     NewRecord, NoImage, Settings,
+    buffer::ImageBuffer,
     sampler::{self, Sampler},
 };
 
@@ -48,6 +49,7 @@ pub(crate) enum Admission {
 pub(crate) struct Queue {
     pub(crate) settings: Settings,
     pub(crate) is_closed: bool,
+    pub(crate) buffer: ImageBuffer,
     sampler: Sampler,
     entries: VecDeque<Entry>,
     prediction_bytes: usize,
@@ -65,6 +67,9 @@ impl Queue {
             return Admission::Full;
         }
         entry.no_image = self.reason_to_drop_image(&entry.record);
+        if entry.no_image == Some(NoImage::NotSampled) && self.settings.ok_image_share > 0.0 {
+            self.buffer.keep(&entry.record);
+        }
         if entry.no_image.is_some() {
             entry.record.image = None;
         }

@@ -27,6 +27,8 @@ pub struct NewRecord {
     pub part: Option<String>,
     /// The recipe that the station's trigger named.
     pub recipe: Option<u16>,
+    /// The revision of the recipe that judged it.
+    pub recipe_revision: Option<String>,
     /// The model, pipeline or route.
     pub model: String,
     /// The version that ran.
@@ -43,6 +45,10 @@ pub struct NewRecord {
     pub request_id: Option<String>,
     /// The image file that the model got. The store decides whether it is kept.
     pub image: Option<Bytes>,
+    /// How many images of its station that are not sampled stay in memory, and as many near the threshold.
+    pub images_kept: usize,
+    /// Whether its score is close to the threshold.
+    pub is_near_threshold: bool,
 }
 
 impl NewRecord {
@@ -93,6 +99,8 @@ pub struct Record {
     pub part: Option<String>,
     /// The recipe that the station's trigger named.
     pub recipe: Option<u16>,
+    /// The revision of the recipe that judged it, as the station's history lists it.
+    pub recipe_revision: Option<String>,
     /// The model, pipeline or route.
     pub model: String,
     /// The version that ran.
@@ -121,6 +129,9 @@ pub struct Record {
     pub request_id: Option<String>,
     /// The image, if it was kept.
     pub image: Option<ImageInfo>,
+    /// No image was stored, but it is still in memory and can be fetched. A correction stores it.
+    #[serde(default)]
+    pub image_buffered: bool,
     /// Why no image was kept.
     pub no_image: Option<NoImage>,
     /// What an operator found instead.
@@ -167,12 +178,14 @@ pub struct ImageInfo {
 }
 
 /// The first bytes, media type and extension of each image format that a node decodes.
-const FORMATS: [(&[u8], &str, &str); 5] = [
+const FORMATS: [(&[u8], &str, &str); 7] = [
     (b"\xff\xd8\xff", "image/jpeg", "jpg"),
     (b"\x89PNG\r\n\x1a\n", "image/png", "png"),
     (b"BM", "image/bmp", "bmp"),
     (b"II*\0", "image/tiff", "tif"),
     (b"MM\0*", "image/tiff", "tif"),
+    (b"II+\0", "image/tiff", "tif"),
+    (b"MM\0+", "image/tiff", "tif"),
 ];
 
 impl ImageInfo {

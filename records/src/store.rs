@@ -13,6 +13,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     Correction, Health, NewRecord, OpenError, Page, Record, RecordId, Search, Series, SeriesQuery, Settings,
+    buffer::ImageBuffer,
     database::{self, Database, DatabaseError, Reader},
     error::StoreError,
     health::{Monitor, Severity, lock},
@@ -55,6 +56,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    fn buffered(&self, record: &Record) -> Option<Bytes> {
+        lock(&self.queue).buffer.find(record)
+    }
+
     /// Shows a failure in the status, and returns it for the caller.
     pub(crate) fn storage_error(&self, error: &DatabaseError) -> StoreError {
         let text = error.to_string();
@@ -107,7 +112,11 @@ impl Store {
 
     /// Applies new limits and a new share of OK images.
     pub fn configure(&self, settings: &Settings) {
-        lock(&self.shared.queue).settings = settings.clone();
+        let mut queue = lock(&self.shared.queue);
+        queue.settings = settings.clone();
+        if settings.ok_image_share <= 0.0 {
+            queue.buffer = ImageBuffer::default();
+        }
     }
 
     /// Queues a record, whatever [`Settings::models`] says. It never waits: what does not fit is dropped and counted.
@@ -132,8 +141,14 @@ impl Store {
     /// The search is invalid, or the store cannot be read.
     pub async fn search(&self, search: Search) -> Result<Page, StoreError> {
         search.validate()?;
-        self.read(move |reader, shared| reader.search(&search).map_err(|error| shared.storage_error(&error)))
-            .await
+        self.read(move |reader, shared| {
+            let mut page = reader.search(&search).map_err(|error| shared.storage_error(&error))?;
+            for record in &mut page.records {
+                record.image_buffered = shared.buffered(record).is_some();
+            }
+            Ok(page)
+        })
+        .await
     }
 
     /// One record. The caller checks its model against the key's scope.
@@ -155,6 +170,9 @@ impl Store {
         let id = self.own(id)?;
         self.read(move |reader, shared| {
             let record = get(reader, shared, &id)?;
+            if let Some(image) = shared.buffered(&record) {
+                return Ok((record, image));
+            }
             let info = record.image.as_ref().ok_or(StoreError::NoImage)?;
             let failed = |error| StoreError::Storage(format!("the record's image cannot be read: {error}"));
             // Retention or a person has just removed the file.
@@ -246,7 +264,8 @@ async fn complete(send: impl Fn(oneshot::Sender<()>) -> Result<(), StoreError>) 
 }
 
 fn get(reader: &Reader, shared: &Shared, id: &RecordId) -> Result<Record, StoreError> {
-    reader.get(id).map_err(|error| shared.storage_error(&error))?.ok_or(StoreError::NotFound)
+    let record = reader.get(id).map_err(|error| shared.storage_error(&error))?.ok_or(StoreError::NotFound)?;
+    Ok(Record { image_buffered: shared.buffered(&record).is_some(), ..record })
 }
 
 fn send<T>(channel: &Sender<T>, message: T) -> Result<(), StoreError> {

@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 
 use crate::{
-    Correction, NoImage, Record, RecordId, StoreError,
+    Correction, ImageInfo, NoImage, Record, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
     health::{Severity, lock},
     images::Unsynced,
@@ -196,8 +196,20 @@ impl Writer {
     }
 
     fn correct(&mut self, id: &RecordId, correction: Option<Correction>) -> Result<Record, StoreError> {
-        let corrected = self.database.correct(id, correction, &self.shared.member);
+        let image = correction.as_ref().and_then(|_| self.store_buffered_image(id));
+        let corrected = self.database.correct(id, correction, image, &self.shared.member);
+        self.refresh();
         corrected.map_err(|error| self.shared.storage_error(&error))?.ok_or(StoreError::NotFound)
+    }
+
+    /// Writes a record's image from memory to the disk. A failure costs the image, and not the correction.
+    fn store_buffered_image(&self, id: &RecordId) -> Option<ImageInfo> {
+        let record = self.check(self.database.get(id, &self.shared.member))??;
+        let image = lock(&self.shared.queue).buffer.find(&record)?;
+        let (info, images) = (ImageInfo::of(&image), &self.shared.images);
+        let written = images.write(id.sequence, &info, &image).and_then(Unsynced::sync);
+        let named = written.and_then(|()| images.sync_names(&(id.sequence..id.sequence)));
+        named.map(|()| info).map_err(|error| self.shared.monitor.image_dropped(reason(&error))).ok()
     }
 
     /// Applies the limits. `true`: call again, there may be more to delete.

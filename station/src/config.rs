@@ -1,5 +1,6 @@
 //! The settings of a station: one `[[stations]]` table.
 
+mod recipe;
 mod standby;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use lineside_station_camera::{CameraConfig, CameraMode};
 
 use crate::registers::RegisterMap;
 
+pub use recipe::Recipe;
 pub use trigger::{
     Block, ByteOrder, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, RegisterTable,
     S7Connection, TriggerConfig,
@@ -21,6 +23,9 @@ pub const STATIONS_MAX: usize = 32;
 
 /// Most recipes of a station. Each of their models has its own counters and warnings.
 const RECIPES_MAX: usize = 64;
+
+/// Largest `ok_images_kept`.
+const OK_IMAGES_MAX: u32 = 1000;
 
 const NAME_BYTES_MAX: usize = 64;
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -37,8 +42,14 @@ pub struct StationConfig {
     pub standby: Option<String>,
     /// The model, pipeline or route. Empty if there are recipes, or if it only records images.
     pub model: String,
-    /// The model, pipeline or route for each number that a trigger may name.
-    pub recipes: BTreeMap<u16, String>,
+    /// That model's version; `None` follows the newest.
+    pub version: Option<u64>,
+    /// The anomaly score above which a part fails; `None` for that model's own.
+    pub threshold: Option<f64>,
+    /// The product's name for people.
+    pub recipe_name: String,
+    /// The recipe for each number that a trigger may name. One that names none gets the recipe 0, if there is one.
+    pub recipes: BTreeMap<u16, Recipe>,
     /// The left, top, right and bottom edge of what the model gets of an image.
     pub region: Option<[u32; 4]>,
     /// Longest time from the trigger to the verdict.
@@ -51,6 +62,8 @@ pub struct StationConfig {
     pub fail: String,
     /// Whether its member keeps a record of each part.
     pub record: bool,
+    /// How many images of the latest OK parts wait in memory for a correction, and as many near the threshold.
+    pub ok_images_kept: u32,
     /// The other keys that begin with `camera`.
     pub camera: CameraConfig,
     /// What starts an inspection.
@@ -74,6 +87,9 @@ impl Default for StationConfig {
             member: String::new(),
             standby: None,
             model: String::new(),
+            version: None,
+            threshold: None,
+            recipe_name: String::new(),
             recipes: BTreeMap::new(),
             region: None,
             deadline: Duration::from_secs(1),
@@ -81,6 +97,7 @@ impl Default for StationConfig {
             pass: "OK".to_owned(),
             fail: "NOK".to_owned(),
             record: false,
+            ok_images_kept: 50,
             camera: CameraConfig::default(),
             trigger: TriggerConfig::Call {},
         }
@@ -100,8 +117,9 @@ impl StationConfig {
         check(is_name(&self.name, NAME_BYTES_MAX), "name", problem)?;
         check(!self.member.is_empty(), "member", "must name the one member that runs the station")?;
         self.validate_models()?;
-        let has_area = self.region.is_none_or(|[left, top, right, bottom]| left < right && top < bottom);
-        check(has_area, "region", "is empty: the last two numbers are the right and bottom edge")?;
+        self.validate_recipes()?;
+        let problem = format!("must be at most {OK_IMAGES_MAX}");
+        check(self.ok_images_kept <= OK_IMAGES_MAX, "ok_images_kept", problem)?;
         check_time("deadline", self.deadline, MILLISECOND, MINUTE)?;
         let problem = "must be shorter than `deadline`, which includes it";
         check(self.camera_delay < self.deadline, "camera_delay", problem)?;
@@ -137,10 +155,9 @@ impl StationConfig {
                  without one collects images",
             );
         }
-        check(self.model.is_empty(), "model", "cannot be combined with `recipes`, which have no default")?;
-        // A PLC that has lost its memory, or was never told of recipes, sends 0.
-        let problem = format!("must have 1 to {RECIPES_MAX} numbers other than 0");
-        check(self.recipes.len() <= RECIPES_MAX && !self.recipes.contains_key(&0), "recipes", problem)?;
+        check(self.model.is_empty(), "model", "cannot be combined with `recipes`: make it one of them")?;
+        let problem = format!("must have at most {RECIPES_MAX} numbers");
+        check(self.recipes.len() <= RECIPES_MAX, "recipes", problem)?;
         let has_caller = matches!(self.trigger, TriggerConfig::Call {}) && !self.camera_triggers();
         check(self.has_plc() || has_caller, "recipes", "need a PLC or a call to choose one")
     }
@@ -148,7 +165,7 @@ impl StationConfig {
     /// Its model, or those of its recipes, each once.
     pub fn models(&self) -> Vec<&str> {
         let mut models = Vec::new();
-        for model in [&self.model].into_iter().chain(self.recipes.values()) {
+        for model in [&self.model].into_iter().chain(self.recipes.values().map(|recipe| &recipe.model)) {
             if !model.is_empty() && !models.contains(&model.as_str()) {
                 models.push(model.as_str());
             }
@@ -158,20 +175,12 @@ impl StationConfig {
 
     /// Its model, or that of its first recipe.
     pub fn first_model(&self) -> &str {
-        self.recipes.values().next().unwrap_or(&self.model)
+        self.recipes.values().next().map_or(self.model.as_str(), |recipe| recipe.model.as_str())
     }
 
     /// Whether it can give a verdict at all.
     pub fn has_model(&self) -> bool {
         !self.first_model().is_empty()
-    }
-
-    /// The model for a trigger that names this recipe, or none.
-    pub(crate) fn model_for(&self, recipe: Option<u16>) -> Option<&str> {
-        recipe
-            .map_or(Some(&self.model), |recipe| self.recipes.get(&recipe))
-            .map(String::as_str)
-            .filter(|model| !model.is_empty())
     }
 
     /// Why this station and `other` cannot both exist.

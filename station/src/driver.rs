@@ -24,7 +24,7 @@ use lineside_wire::{
 
 use crate::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
-    StationConfig, TriggerConfig, cadence::Cadence, pair::Side, status::Progress,
+    Recipe, StationConfig, TriggerConfig, cadence::Cadence, pair::Side, status::Progress,
 };
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
@@ -33,6 +33,8 @@ type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
 pub(crate) enum Request {
     /// A PLC task has news of the PLC, and waits until the signals show their effect.
     Plc { input: Input, applied: oneshot::Sender<()> },
+    /// The same for its signals, with the settings by whose register map they were read.
+    Signals { signals: PlcSignals, config: Arc<StationConfig>, applied: oneshot::Sender<()> },
     /// The PLC has confirmed the write of the verdict with this [`StationSignals::deadline`].
     Delivered(std::time::Instant),
     /// A caller waits for an inspection.
@@ -67,7 +69,10 @@ struct Current {
 }
 
 pub(crate) struct Driver {
+    /// The settings of the running part.
     config: Arc<StationConfig>,
+    /// Those of the next one.
+    next_config: watch::Receiver<Arc<StationConfig>>,
     machine: Machine,
     camera: Camera,
     inspector: Arc<dyn Inspector>,
@@ -86,12 +91,13 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(
-        config: Arc<StationConfig>,
+        next_config: watch::Receiver<Arc<StationConfig>>,
         camera: Camera,
         inspector: Arc<dyn Inspector>,
         observer: Arc<dyn Observer>,
         side: Option<Side>,
     ) -> Self {
+        let config = Arc::clone(&next_config.borrow());
         let timing = Timing {
             camera_delay: config.camera_delay,
             deadline: config.deadline,
@@ -112,6 +118,7 @@ impl Driver {
         let (current, cadence) = Default::default();
         Self {
             config,
+            next_config,
             machine,
             camera,
             inspector,
@@ -150,6 +157,13 @@ impl Driver {
         match request {
             Request::Plc { input, applied } => {
                 self.apply(input);
+                _ = applied.send(());
+            }
+            Request::Signals { signals, config, applied } => {
+                if self.plc_triggers() {
+                    self.switch_to(config);
+                }
+                self.apply(Input::Signals(signals));
                 _ = applied.send(());
             }
             Request::Call { part, recipe, caller } => {
@@ -255,7 +269,24 @@ impl Driver {
         Ok(Input::Prediction { number, finding })
     }
 
+    fn plc_triggers(&self) -> bool {
+        self.config.has_plc() && !self.config.camera_triggers()
+    }
+
+    /// Only between two parts, so that each is judged wholly by the old settings or wholly by the new ones.
+    fn switch_to(&mut self, config: Arc<StationConfig>) {
+        if self.machine.state() == State::Idle {
+            self.machine.set_deadline(config.deadline);
+            self.config = config;
+        }
+    }
+
     fn apply(&mut self, input: Input) {
+        // A PLC's trigger brings the settings with it, since they decide whether its recipe was read.
+        if !self.plc_triggers() {
+            let next = Arc::clone(&self.next_config.borrow());
+            self.switch_to(next);
+        }
         let now = Instant::now();
         let outputs = self.machine.handle(input, now.into_std());
         // The PLC comes first: nothing below may delay its result.
@@ -352,7 +383,11 @@ impl Driver {
     /// The name and the recipe of the machine's part, or else of the call's.
     fn describe(&self, part: Option<Part>) -> (Option<String>, Option<u16>) {
         match part {
-            Some(part) => (Some(part.name()), (!self.config.recipes.is_empty()).then_some(part.recipe)),
+            Some(part) => {
+                // A number that was read under other settings is not one that `model` stands for.
+                let is_named = !self.config.recipes.is_empty() || part.recipe != 0;
+                (Some(part.name()), is_named.then_some(part.recipe))
+            }
             None => (self.current.part.clone(), self.current.recipe),
         }
     }
@@ -366,7 +401,7 @@ impl Driver {
             return Err(ErrorCode::NoModel);
         }
         let (part, recipe) = self.describe(part);
-        let Some(model) = self.config.model_for(recipe) else {
+        let Some(recipe) = self.config.recipe(recipe) else {
             let message = |recipe| format!("recipe {recipe} is not among the station's `recipes`");
             self.current.failure = recipe.map(|recipe| (ErrorCode::UnknownRecipe, message(recipe)));
             return Err(ErrorCode::UnknownRecipe);
@@ -375,7 +410,8 @@ impl Driver {
         let prediction = self.inspector.inspect(InspectRequest {
             station: self.config.name.clone(),
             part,
-            model: model.to_owned(),
+            config: Arc::clone(&self.config),
+            recipe,
             image: image.bytes,
             media_type: image.media_type,
             deadline,
@@ -397,16 +433,18 @@ impl Driver {
             Failure::new(code, message)
         });
         let is_late = outcome.error() == Some(ErrorCode::Deadline);
+        let judged_by = self.config.recipe(recipe);
         let inspection = Inspection {
             station: self.config.name.clone(),
             number,
             part,
             recipe,
+            recipe_revision: judged_by.as_ref().map(Recipe::revision),
             time_ms: time_ms(total),
             result: outcome,
             error,
             score,
-            model: self.config.model_for(recipe).unwrap_or_default().to_owned(),
+            model: judged_by.map(|recipe| recipe.model).unwrap_or_default(),
             model_version: current.model_version,
             // A late prediction holds a verdict, too.
             prediction: current.prediction.filter(|_| !is_late),

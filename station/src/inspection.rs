@@ -1,6 +1,6 @@
 //! What a station asks of its member, and what it reports.
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
@@ -8,6 +8,8 @@ use tokio::time::Instant;
 
 use lineside_station_machine::{ErrorCode, Outcome};
 use lineside_wire::summary::Prediction;
+
+use crate::{Recipe, StationConfig};
 
 /// A future that a trait object returns.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
@@ -32,8 +34,10 @@ pub struct InspectRequest {
     pub station: String,
     /// The part number, if the trigger had one.
     pub part: Option<String>,
-    /// The model, pipeline or route.
-    pub model: String,
+    /// The station's settings when the part was triggered.
+    pub config: Arc<StationConfig>,
+    /// The part's recipe in them.
+    pub recipe: Recipe,
     /// The image file.
     pub image: Bytes,
     /// Such as `image/jpeg`.
@@ -94,6 +98,8 @@ pub struct Inspection {
     pub part: Option<String>,
     /// The recipe that the trigger named.
     pub recipe: Option<u16>,
+    /// The [revision](Recipe::revision) of the recipe that judged it.
+    pub recipe_revision: Option<String>,
     /// The time of the trigger, in milliseconds since 1970.
     pub time_ms: u64,
     /// OK, NOK or an error.
@@ -129,6 +135,7 @@ impl Inspection {
         Self {
             station: self.station.clone(),
             part: self.part.clone(),
+            recipe_revision: self.recipe_revision.clone(),
             error: self.error.clone(),
             model: self.model.clone(),
             model_version: self.model_version.clone(),

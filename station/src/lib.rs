@@ -25,7 +25,7 @@ pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 pub use lineside_wire::PART_BYTES_MAX;
 
 pub use config::{
-    Block, ByteOrder, InvalidStation, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol,
+    Block, ByteOrder, InvalidStation, ModbusServerConfig, PartIdConfig, PlcClientConfig, Protocol, Recipe,
     RegisterTable, S7Connection, STATIONS_MAX, StationConfig, TriggerConfig,
 };
 pub use driver::TriggerError;

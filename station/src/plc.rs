@@ -7,11 +7,13 @@ mod modbus;
 mod protocol;
 mod s7;
 
+use std::sync::Arc;
+
 use tokio::sync::{mpsc, oneshot, watch};
 
-use lineside_station_machine::{Input, StationSignals};
+use lineside_station_machine::{Input, PlcSignals, StationSignals};
 
-use crate::{driver::Request, registers::RegisterMap, status::PlcStatus};
+use crate::{StationConfig, driver::Request, status::PlcStatus};
 
 pub(crate) use client::poll_plc;
 pub use ethernet_ip::fuzz_responses as fuzz_ethernet_ip;
@@ -22,17 +24,29 @@ pub use s7::fuzz_responses as fuzz_s7;
 /// A PLC task's connection to the station's driver.
 #[derive(Clone)]
 pub(crate) struct Link {
-    pub(crate) map: RegisterMap,
+    pub(crate) config: watch::Receiver<Arc<StationConfig>>,
     pub(crate) requests: mpsc::Sender<Request>,
     pub(crate) signals: watch::Receiver<StationSignals>,
     pub(crate) status: watch::Sender<PlcStatus>,
 }
 
 impl Link {
+    /// The latest settings. Their register map changes when the station gets `recipes`, or loses them.
+    fn config(&self) -> Arc<StationConfig> {
+        Arc::clone(&self.config.borrow())
+    }
+
     /// Returns once [`Self::signals`] shows the input's effect, or `None` if the station has stopped.
     async fn apply(&self, input: Input) -> Option<()> {
         let (applied, wait) = oneshot::channel();
         self.requests.send(Request::Plc { input, applied }).await.ok()?;
+        wait.await.ok()
+    }
+
+    /// The same for signals that were read by the register map of `config`.
+    async fn apply_signals(&self, signals: PlcSignals, config: Arc<StationConfig>) -> Option<()> {
+        let (applied, wait) = oneshot::channel();
+        self.requests.send(Request::Signals { signals, config, applied }).await.ok()?;
         wait.await.ok()
     }
 

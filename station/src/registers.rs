@@ -7,7 +7,7 @@ use lineside_station_machine::{ErrorCode, Outcome, PART_ID_CHARS_MAX, Part, PlcS
 use crate::config::{ByteOrder, PartIdConfig};
 
 /// Offsets. The PLC has the first five and the identifier, the station those from the offer on.
-const RECIPE: u16 = 3;
+pub(crate) const RECIPE: u16 = 3;
 const SELECTED: u16 = 4;
 pub(crate) const OFFER: u16 = 5;
 const RESULT_RECIPE: u16 = 9;
@@ -118,7 +118,9 @@ impl RegisterMap {
         if before == Some(after) {
             return Vec::new();
         }
-        let mut all = self.encode(after);
+        // A station that has just lost its recipes must not leave a number there.
+        let has_recipes = self.has_recipes || before.is_some_and(|before| before.recipe != 0);
+        let mut all = Self { has_recipes, ..self }.encode(after);
         let identity = |signals: &StationSignals| (signals.result, signals.deadline);
         if is_atomic || before.map(identity) == Some(identity(after)) {
             return vec![all];
@@ -214,6 +216,14 @@ mod tests {
         assert!(is_plausible_offer(&values[..4]) && !is_plausible_offer(&[1500, 0, 0, 0]));
         assert_eq!((map.plc_length(), map.decode(&[0, 0, 0, 0, 1]).selected), (5, Some(true)));
         assert_eq!(RECIPES.decode(&[0, 0, 0, 0, 1]).selected, None);
+    }
+
+    #[test]
+    fn station_that_has_lost_its_recipes_clears_their_register_once() {
+        let idle = StationSignals::default();
+        let (held, busy) = (StationSignals { recipe: 2, ..idle }, StationSignals { busy: true, ..idle });
+        let offset = |before| RegisterMap::default().writes(Some(before), &idle, true)[0].offset;
+        assert_eq!([offset(&held), offset(&busy)], [RESULT_RECIPE, READY]);
     }
 
     #[test]

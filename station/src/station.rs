@@ -34,6 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A running station. Dropping it aborts its tasks, without a word to the PLC.
 pub struct Station {
     handle: StationHandle,
+    config: watch::Sender<Arc<StationConfig>>,
     camera: Arc<Camera>,
     tasks: JoinSet<()>,
 }
@@ -41,7 +42,7 @@ pub struct Station {
 /// Triggers a station and reads its status. It does not keep the station or its camera running.
 #[derive(Clone)]
 pub struct StationHandle {
-    config: Arc<StationConfig>,
+    config: watch::Receiver<Arc<StationConfig>>,
     camera: Weak<Camera>,
     requests: mpsc::Sender<Request>,
     progress: watch::Receiver<Progress>,
@@ -63,12 +64,13 @@ impl Station {
         let plc = config.has_plc().then(|| status.subscribe());
         let side = config.standby.is_some().then(|| Side::new(&config, plc.clone()));
         let pair = side.as_ref().map(|side| (side.input.clone(), side.status.subscribe()));
-        let driver = Driver::new(Arc::clone(&config), Camera::clone(&camera), inspector, observer, side);
+        let (sender, current) = watch::channel(Arc::clone(&config));
+        let driver = Driver::new(current.clone(), Camera::clone(&camera), inspector, observer, side);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let mut tasks = JoinSet::new();
         let link = |address: String| {
             status.send_modify(|status| status.address = address);
-            Link { map: config.register_map(), requests: requests.clone(), signals: driver.signals(), status }
+            Link { config: current.clone(), requests: requests.clone(), signals: driver.signals(), status }
         };
         match config.trigger.clone() {
             TriggerConfig::Call {} => {}
@@ -92,13 +94,19 @@ impl Station {
         }
         let progress = driver.progress();
         tasks.spawn(driver.run(inbox).instrument(span));
-        let handle = StationHandle { config, camera: Arc::downgrade(&camera), requests, progress, plc, pair };
-        Self { handle, camera, tasks }
+        let handle =
+            StationHandle { config: current, camera: Arc::downgrade(&camera), requests, progress, plc, pair };
+        Self { handle, config: sender, camera, tasks }
     }
 
     /// A handle for calls and for the status.
     pub fn handle(&self) -> StationHandle {
         self.handle.clone()
+    }
+
+    /// Takes settings that it [can switch to](StationConfig::can_switch_to). A running part finishes with the old ones.
+    pub fn switch_to(&self, config: StationConfig) {
+        self.config.send_replace(Arc::new(config));
     }
 
     /// Ends a running inspection with an error, tells the PLC, and frees the port and the camera.
@@ -118,7 +126,7 @@ impl Station {
             while self.tasks.join_next().await.is_some() {}
         };
         if timeout(STOP_TIMEOUT, stop).await.is_err() {
-            tracing::warn!(station = self.handle.config.name, "the PLC did not confirm the station's stop");
+            tracing::warn!(station = self.handle.config().name, "the PLC did not confirm the station's stop");
         }
         self.tasks.shutdown().await;
         self.camera.stop().await;
@@ -141,7 +149,7 @@ impl StationHandle {
         if self.plc.is_some() {
             return Err(TriggerError::PlcOnly);
         }
-        if self.config.camera_triggers() {
+        if self.config().camera_triggers() {
             return Err(TriggerError::CameraOnly);
         }
         let is_valid =
@@ -184,8 +192,8 @@ impl StationHandle {
     }
 
     /// Its settings.
-    pub fn config(&self) -> &StationConfig {
-        &self.config
+    pub fn config(&self) -> Arc<StationConfig> {
+        Arc::clone(&self.config.borrow())
     }
 
     /// Waits for a current image. A camera whose parts are inspected is asked for nothing, so that no part waits.
@@ -195,7 +203,8 @@ impl StationHandle {
     /// The camera sends none.
     pub async fn test_camera(&self) -> Result<Frame, TestFailure> {
         let camera = self.camera.upgrade().ok_or(TestFailure::NoImage)?;
-        camera.test(!self.config.has_model() && !self.config.is_per_part()).await
+        let config = self.config();
+        camera.test(!config.has_model() && !config.is_per_part()).await
     }
 
     /// What the image check measured of the last part, if that has a prediction.
@@ -229,7 +238,7 @@ impl StationHandle {
             let status = plc.borrow().clone();
             PlcStatus { connected: status.connected && plc.has_changed().is_ok(), ..status }
         });
-        Status::new(&self.config, progress, &camera, plc, Instant::now())
+        Status::new(&self.config(), progress, &camera, plc, Instant::now())
     }
 }
 

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use lineside_station_camera::{CameraError, Health, Loss};
@@ -18,6 +19,9 @@ const MISSED_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// How long a part that damaged video or lost packets have cost stays among the warnings: such losses may be rare.
 const DAMAGED_SHOWN_FOR: Duration = Duration::from_secs(600);
+
+/// Most warnings of a prediction that are shown: a node has fewer, but an upstream may have any number.
+const IMAGE_WARNINGS_MAX: usize = 4;
 
 /// How long a rejected request stays among the problems, and how long if none of its kind has succeeded since.
 const REJECTION_SHOWN_FOR: Duration = Duration::from_secs(10);
@@ -34,6 +38,8 @@ pub struct Status {
     pub model: String,
     /// The model of each recipe.
     pub recipes: BTreeMap<u16, String>,
+    /// Each recipe in effect, [described](crate::Recipe::described). That of a station without `recipes` has the number 0.
+    pub recipe_details: BTreeMap<u16, Value>,
     /// What the model gets of an image: left, top, right and bottom.
     pub region: Option<[u32; 4]>,
     /// The kind of its trigger.
@@ -181,7 +187,8 @@ impl Status {
             name: config.name.clone(),
             member: config.member.clone(),
             model: config.first_model().to_owned(),
-            recipes: config.recipes.clone(),
+            recipes: config.recipe_models(),
+            recipe_details: config.recipe_details(),
             region: config.region,
             trigger: config.trigger.kind(),
             takes_calls: !config.has_plc() && !config.camera_triggers(),
@@ -238,7 +245,19 @@ impl Progress {
             "its camera sends one image for each trigger, so a part can get its neighbour's verdict: set camera_mode = \
              \"per-part\"",
         );
-        damaged.into_iter().chain(per_part.map(str::to_owned)).collect()
+        damaged.into_iter().chain(per_part.map(str::to_owned)).chain(self.image_warnings()).collect()
+    }
+
+    /// The model's warnings about the last image, which a PLC does not see.
+    fn image_warnings(&self) -> Vec<String> {
+        #[derive(Deserialize)]
+        struct Prediction {
+            warnings: Vec<String>,
+        }
+
+        let json = self.last_prediction.as_deref().unwrap_or_default();
+        let Ok(Prediction { warnings }) = serde_json::from_slice(json) else { return Vec::new() };
+        warnings.into_iter().take(IMAGE_WARNINGS_MAX).collect()
     }
 }
 

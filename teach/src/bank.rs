@@ -6,31 +6,30 @@
 
 use std::collections::BTreeSet;
 
-use crate::{VECTOR_BYTES, hash::mix};
+use crate::{backbone::VECTOR_BYTES, hash::mix};
 
 /// Added to a similarity, which lies between -1 and 1, it loses against any other.
 const LEFT_OUT: f32 = -4.0;
 
 /// One patch of one good image, by their indices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Patch {
+pub(crate) struct Patch {
     /// Among the good images.
-    pub image: usize,
+    pub(crate) image: usize,
     /// Within the image, row by row.
-    pub index: usize,
+    pub(crate) index: usize,
 }
 
 /// Patches with their vectors.
 #[derive(Debug, Default)]
-pub struct Bank {
+pub(crate) struct Bank {
     patches: Vec<Patch>,
     vectors: Vec<u8>,
 }
 
 impl Bank {
     /// Chooses the first half, of so many images with so many patches each.
-    #[must_use]
-    pub fn sample(images: usize, patches: usize) -> Vec<Patch> {
+    pub(crate) fn sample(images: usize, patches: usize) -> Vec<Patch> {
         let mut all = Vec::from_iter(0..images * patches);
         all.sort_by_cached_key(|at| mix(*at as u64));
         all.truncate(capacity(patches) / 2);
@@ -38,8 +37,7 @@ impl Bank {
     }
 
     /// Chooses the second half, by each good image's left-out distances to the first.
-    #[must_use]
-    pub fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
+    pub(crate) fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
         let kept = BTreeSet::from_iter(&self.patches);
         let patches = distances.first().map_or(0, Vec::len);
         let all =
@@ -52,26 +50,23 @@ impl Bank {
     }
 
     /// Adds a patch.
-    pub fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
+    pub(crate) fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
         self.patches.push(patch);
         self.vectors.extend(vector);
     }
 
     /// The number of its patches.
-    #[must_use]
-    pub const fn count(&self) -> usize {
+    pub(crate) const fn count(&self) -> usize {
         self.patches.len()
     }
 
     /// Their vectors, one after the other.
-    #[must_use]
-    pub fn vectors(&self) -> &[u8] {
+    pub(crate) fn vectors(&self) -> &[u8] {
         &self.vectors
     }
 
     /// A little-endian float for each patch, which leaves out those of `image`.
-    #[must_use]
-    pub fn penalties(&self, image: usize) -> Vec<u8> {
+    pub(crate) fn penalties(&self, image: usize) -> Vec<u8> {
         let penalty = |patch: &Patch| if patch.image == image { LEFT_OUT } else { 0.0 };
         self.patches.iter().flat_map(|patch| penalty(patch).to_le_bytes()).collect()
     }
@@ -85,14 +80,6 @@ const fn capacity(patches: usize) -> usize {
 /// How many of an image's patches decide its score: one in a hundred.
 pub(crate) const fn worst_patches(patches: usize) -> usize {
     patches.div_ceil(100)
-}
-
-/// The mean distance of an image's worst patches.
-#[must_use]
-pub fn image_distance(mut distances: Vec<f32>) -> f32 {
-    let count = worst_patches(distances.len());
-    distances.sort_by(|one, other| other.total_cmp(one));
-    distances[..count].iter().sum::<f32>() / count as f32
 }
 
 #[cfg(test)]
@@ -119,12 +106,5 @@ mod tests {
         distances[499][200..210].fill(0.4);
         let bank = filled(&distances);
         assert!((200..210).all(|index| bank.patches.contains(&Patch { image: 499, index })));
-    }
-
-    #[test]
-    fn score_is_the_mean_of_the_worst_hundredth() {
-        let mut distances = vec![0.0; 256];
-        (distances[3], distances[90], distances[255], distances[7]) = (1.0, 0.25, 0.25, 0.125);
-        assert_eq!(image_distance(distances), 0.5);
     }
 }

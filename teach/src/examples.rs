@@ -4,6 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::Check;
+
 /// Fewest good images: with 10, a new good part already exceeds the highest score one time in 11.
 pub const GOOD_MIN: usize = 10;
 
@@ -63,6 +65,17 @@ pub struct LeftOut {
     pub name: String,
     /// Why.
     pub reason: String,
+}
+
+/// A good image that lies far from the others.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Odd {
+    pub(crate) name: String,
+    pub(crate) sha256: String,
+    /// A check that finds so.
+    pub(crate) check: Check,
+    /// Whether it teaches all the same.
+    pub(crate) kept: bool,
 }
 
 /// One image in the folder of good parts and in that of bad ones.

@@ -3,13 +3,18 @@
 mod chart;
 mod text;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::Serialize;
 
 use crate::{
-    Calibration, Example, Examples, Label, Layout, LeftOut, Region, Sketch, THRESHOLD,
-    duplicates::near_duplicates, threshold::Threshold,
+    Example, Examples, Label, LeftOut, Region, THRESHOLD,
+    checks::Check,
+    duplicates::near_duplicates,
+    earlier::{Changes, Scored},
+    examples::Odd,
+    lesson::{Lesson, Plan},
+    threshold::Threshold,
 };
 
 /// What the caller has measured besides distances.
@@ -17,8 +22,6 @@ use crate::{
 pub struct Measurements {
     /// The SHA-256 of the model's file.
     pub model_sha256: String,
-    /// Of the good images.
-    pub sketches: Vec<Sketch>,
     /// From a file to its score, on one core.
     pub part_time: Duration,
 }
@@ -32,6 +35,12 @@ pub struct Report {
     station_region: Option<Region>,
     patch_pixels: [f32; 2],
     part_ms: f64,
+    checks: Vec<Check>,
+    /// For each of them, the distance at the chosen threshold.
+    limits: BTreeMap<Check, f32>,
+    fixed_position: bool,
+    /// The least and the most width over height that the model takes; `None` for any.
+    proportions: Option<[f32; 2]>,
     missed_defects_unknown: bool,
     overlap: bool,
     thresholds: Vec<Threshold>,
@@ -40,33 +49,25 @@ pub struct Report {
     /// The least unusual first.
     bad: Vec<Scored>,
     near_duplicates: Vec<[String; 2]>,
+    odd: Vec<Odd>,
     left_out: Vec<LeftOut>,
+    /// `None` at a first teaching.
+    changes: Option<Changes>,
     notes: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct Scored {
-    #[serde(flatten)]
-    example: Example,
-    score: f32,
-}
-
 impl Report {
-    /// Scores and sketches are in the order of [`Examples::with_label`].
+    /// `examples` are as [`Plan::learn`] has left them.
     #[must_use]
-    pub fn new(
-        examples: &Examples,
-        layout: &Layout,
-        calibration: &Calibration,
-        measured: Measurements,
-    ) -> Self {
+    pub fn new(plan: &Plan, lesson: &Lesson, examples: &Examples, measured: Measurements) -> Self {
+        let Lesson { layout, calibration, .. } = lesson;
         let scored = |label, scores: &[f32]| {
             let both = examples.with_label(label).into_iter().zip(scores);
             Vec::from_iter(both.map(|(example, score)| Scored { example, score: *score }))
         };
         let (mut good, mut bad) =
             (scored(Label::Good, &calibration.good), scored(Label::Bad, &calibration.bad));
-        let pairs = near_duplicates(&measured.sketches).into_iter();
+        let pairs = near_duplicates(&lesson.sketches).into_iter();
         let near_duplicates = pairs.map(|pair| pair.map(|image| good[image].example.name.clone())).collect();
         good.sort_by(|one, other| other.score.total_cmp(&one.score));
         bad.sort_by(|one, other| one.score.total_cmp(&other.score));
@@ -77,6 +78,12 @@ impl Report {
             station_region: layout.station_region,
             patch_pixels: layout.patch_pixels(),
             part_ms: measured.part_time.as_micros() as f64 / 1000.0,
+            checks: calibration.limits.keys().copied().collect(),
+            limits: calibration.limits.clone(),
+            fixed_position: lesson.is_fixed,
+            proportions: lesson.proportions.as_ref().map(|range| [*range.start(), *range.end()]),
+            changes: plan.earlier.as_ref().map(|earlier| earlier.changes(&calibration.limits, &good, &bad)),
+            odd: lesson.odd.clone(),
             missed_defects_unknown: bad.is_empty(),
             overlap: calibration.has_overlap(),
             thresholds: calibration.thresholds(),

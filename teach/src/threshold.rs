@@ -1,29 +1,25 @@
-//! Chooses the threshold, and counts the errors at others. Pure.
+//! Makes one score of all checks, and counts the errors at several thresholds. Pure.
+
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::rate::Rate;
+use crate::{
+    checks::{Check, Distances},
+    limits::{GoodImages, REJECTED_ONE_IN, descending, usually_rejected},
+    rate::Rate,
+};
 
 /// The score at the chosen limit.
 pub const THRESHOLD: f32 = 0.5;
 
-/// Smallest limit: the distances between equal images are rounding errors.
-const LIMIT_MIN: f32 = 0.001;
-
-/// How far a limit lies above the distance of the good image that must pass, as a factor. More than rounding.
-const MARGIN_MIN: f32 = 1.001;
-
-/// The most of that. Gross defects among the bad images must not make room for subtle ones.
-const MARGIN_MAX: f32 = 1.2;
-
-/// Bad images can make at most one in this many good ones fail. A defect that the model cannot see would take half.
-const REJECTED_ONE_IN: usize = 4;
-
-/// The scores of all images, by the chosen limit.
+/// The scores of all images. An image has that of the check which is nearest to its limit, or farthest beyond it.
 #[derive(Debug)]
-pub struct Calibration {
-    /// The distance that gets the score [`THRESHOLD`].
-    pub(crate) limit: f32,
+pub(crate) struct Calibration {
+    /// For each check that is on, the distance that gets the score [`THRESHOLD`].
+    pub(crate) limits: BTreeMap<Check, f32>,
+    /// Whether bad images have lowered one.
+    is_lowered: bool,
     pub(crate) good: Vec<f32>,
     pub(crate) bad: Vec<f32>,
 }
@@ -41,26 +37,26 @@ pub(crate) struct Threshold {
 }
 
 impl Calibration {
-    /// From the good images' left-out distances, and those of the bad images.
-    ///
-    /// # Panics
-    /// There are fewer than [`GOOD_MIN`](crate::GOOD_MIN) good ones.
-    #[must_use]
-    pub fn new(good: &[f32], bad: &[f32]) -> Self {
-        let limit = limit(&descending(good), bad).max(LIMIT_MIN);
-        let scores =
-            |distances: &[f32]| distances.iter().map(|distance| distance / (distance + limit)).collect();
-        Self { limit, good: scores(good), bad: scores(bad) }
+    pub(crate) fn new(good: &GoodImages<'_>, bad: &[Distances]) -> Self {
+        let limits = good.limits(bad);
+        let score = |image: &Distances| {
+            let relative = limits.iter().map(|(check, limit)| image.of(*check) / limit).fold(0.0, f32::max);
+            relative / (relative + 1.0)
+        };
+        let is_lowered = limits != good.limits(&[]);
+        let [good, bad] = [good.distances, bad].map(|images| Vec::from_iter(images.iter().map(score)));
+        Self { limits, is_lowered, good, bad }
     }
 
     /// Whether no threshold separates good and bad.
     pub(crate) fn has_overlap(&self) -> bool {
-        overlap(&self.good, &self.bad)
+        let highest = self.good.iter().copied().fold(0.0, f32::max);
+        self.bad.iter().any(|score| *score <= highest)
     }
 
     /// The chosen threshold and a few others, the most lenient first.
     pub(crate) fn thresholds(&self) -> Vec<Threshold> {
-        let good = descending(&self.good);
+        let good = descending(self.good.iter().copied());
         let usual = usually_rejected(good.len());
         // Three decimals, rounded away from the image, so that the number in the report has the errors beside it.
         let above = |rejected: usize| ((good[rejected] * 1000.0 + 0.01).ceil() / 1000.0).min(1.0);
@@ -68,14 +64,13 @@ impl Calibration {
             0 => "above all good images".to_owned(),
             _ => format!("above all good images but {rejected}"),
         };
-        let rule = match (self.bad.is_empty(), self.has_overlap()) {
-            (true, _) => but(usual),
-            (false, true) => "balances both errors".to_owned(),
-            (false, false) => "between good and bad images".to_owned(),
+        let rule = if self.is_lowered {
+            format!("for bad images, up to 1 in {REJECTED_ONE_IN} rejected")
+        } else {
+            "from the good images".to_owned()
         };
         let mut rows = vec![Threshold { chosen: true, ..self.errors(THRESHOLD, rule, [true, true]) }];
-        let others =
-            [0, usual, 2 * usual + 1].into_iter().filter(|count| *count != usual || !self.bad.is_empty());
+        let others = [0, usual, 2 * usual + 1];
         rows.extend(others.map(|count| self.errors(above(count), but(count), [true, false])));
         if let Some(lowest) = self.bad.iter().copied().reduce(f32::min) {
             let below = ((lowest * 1000.0 - 0.01).floor() / 1000.0).max(0.0);
@@ -99,95 +94,78 @@ impl Calibration {
     }
 }
 
-/// `good` is in descending order.
-fn limit(good: &[f32], bad: &[f32]) -> f32 {
-    if bad.is_empty() {
-        return good[usually_rejected(good.len())] * MARGIN_MIN;
-    }
-    let above = |rejected: usize| {
-        let passing = good[rejected];
-        let next = good.iter().chain(bad).copied().filter(|other| passing < *other).fold(f32::MAX, f32::min);
-        (passing * next).sqrt().min(passing * MARGIN_MAX)
-    };
-    if !overlap(good, bad) {
-        return above(0);
-    }
-    // The sum of both shares, times both counts. From 1 on: the highest score may be that of one odd image.
-    let errors = |rejected: &usize| {
-        rejected * bad.len()
-            + bad.iter().filter(|distance| **distance <= good[*rejected]).count() * good.len()
-    };
-    above((1..=good.len() / REJECTED_ONE_IN).min_by_key(errors).unwrap_or(1))
-}
-
-/// The good images above the limit when there are no bad ones. About one new good part in 20 then fails, but one odd image
-/// never decides.
-fn usually_rejected(images: usize) -> usize {
-    ((images + 1) / 20).max(2) - 1
-}
-
-fn overlap(good: &[f32], bad: &[f32]) -> bool {
-    let highest = good.iter().copied().fold(0.0, f32::max);
-    bad.iter().any(|value| *value <= highest)
-}
-
-fn descending(values: &[f32]) -> Vec<f32> {
-    let mut values = values.to_vec();
-    values.sort_by(|one, other| other.total_cmp(one));
-    values
-}
-
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*, sample::subsequence, test_runner::RngSeed};
+
     use super::*;
 
-    /// Thirty distances from 0.100 to 0.129.
-    fn good() -> Vec<f32> {
-        (100..130).map(|thousandths| thousandths as f32 / 1000.0).collect()
+    fn of_surface(good: &[f32], bad: &[f32]) -> Calibration {
+        let [good, bad] =
+            [good, bad].map(|all| Vec::from_iter(all.iter().map(|surface| Distances([*surface, 0.0, 0.0]))));
+        Calibration::new(&GoodImages { distances: &good, checks: &[Check::Surface], is_fixed: false }, &bad)
     }
 
-    /// Good images rejected and bad ones missed, at the chosen threshold.
-    fn errors(good: &[f32], bad: &[f32]) -> (usize, Option<usize>) {
-        let rows = Calibration::new(good, bad).thresholds();
-        let chosen = rows.iter().find(|row| row.chosen).unwrap();
-        (chosen.good_rejected.count, chosen.bad_missed.map(|rate| rate.count))
+    /// Thirty distances from 0.10 to 0.39.
+    fn good() -> Vec<f32> {
+        (10..40).map(|hundredths| hundredths as f32 / 100.0).collect()
+    }
+
+    fn failing(scores: &[f32]) -> Vec<usize> {
+        (0..scores.len()).filter(|at| THRESHOLD < scores[*at]).collect()
     }
 
     #[test]
     fn one_odd_good_image_does_not_decide() {
         let with_odd = [good(), vec![0.9]].concat();
-        for bad in [&[][..], &[0.2], &[0.05]] {
-            assert!(Calibration::new(&with_odd, bad).limit < 0.16, "{bad:?}");
+        for bad in [&[][..], &[0.8], &[0.05]] {
+            assert!(of_surface(&with_odd, bad).limits[&Check::Surface] < 0.4, "{bad:?}");
         }
-        assert_eq!(errors(&with_odd, &[]), (1, None));
-    }
-
-    #[test]
-    fn gross_defect_leaves_the_limit_near_the_good_images() {
-        assert_eq!(errors(&good(), &[0.9]), (0, Some(0)));
-        assert_eq!(Calibration::new(&good(), &[0.9]).limit, 0.129 * MARGIN_MAX);
-    }
-
-    #[test]
-    fn bad_images_lower_the_limit_only_for_defects_that_show() {
-        assert_eq!(errors(&good(), &[0.1255, 0.1265, 0.2]), (4, Some(0)));
-        assert_eq!(errors(&good(), &[0.1105]), (1, Some(1)));
     }
 
     #[test]
     fn rate_is_optimistic_where_its_images_chose_the_threshold() {
-        let rows = Calibration::new(&good(), &[0.1155, 0.1265, 0.2]).thresholds();
+        let rows = of_surface(&good(), &[0.255, 0.355, 0.6]).thresholds();
         let marks = |rule: &str| {
-            let row = rows.iter().find(|row| row.rule == rule).unwrap();
+            let row = rows.iter().find(|row| row.rule.starts_with(rule)).unwrap();
             [row.good_rejected, row.bad_missed.unwrap()].map(|rate| (rate.count, rate.optimistic))
         };
         assert_eq!(marks("above all good images"), [(0, true), (2, false)]);
-        assert_eq!(marks("balances both errors"), [(3, true), (1, true)]);
+        assert_eq!(marks("for bad images"), [(4, true), (1, true)]);
         assert_eq!(marks("below all bad images"), [(14, false), (0, true)]);
     }
 
     #[test]
     fn equal_images_have_scores() {
-        assert_eq!(Calibration::new(&[0.0; 10], &[]).good, [0.0; 10]);
+        assert_eq!(of_surface(&[0.0; 10], &[]).good, [0.0; 10]);
+    }
+
+    /// Steps of a hundredth give ties, and each check's own range gives images that only it sees.
+    fn images(hundredths: [u16; 3], count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Distances>> {
+        let image = hundredths.map(|end| 0..end);
+        vec(image.prop_map(|all| Distances(all.map(|one| f32::from(one) / 100.0))), count)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
+
+        #[test]
+        fn more_bad_images_never_pass_a_part_that_failed(
+            good in images([30, 5, 10], 8..60), bad in images([40, 12, 25], 1..20), known in 0_usize..20,
+            checks in subsequence(Check::ALL.to_vec(), 1..=3), is_fixed in any::<bool>(),
+        ) {
+            let good = GoodImages { distances: &good, checks: &checks, is_fixed };
+            let before = Calibration::new(&good, &bad[..known.min(bad.len())]);
+            let after = Calibration::new(&good, &bad);
+            // Also for the images that are only now known to be bad.
+            let failed = |image: &Distances| before.limits.iter().any(|(check, limit)| *limit < image.of(*check));
+            for (image, score) in bad.iter().zip(&after.bad) {
+                prop_assert!(!failed(image) || THRESHOLD <= *score);
+            }
+            prop_assert!(failing(&before.bad).iter().all(|at| THRESHOLD < after.bad[*at]));
+            prop_assert!(after.limits.iter().all(|(check, limit)| *limit <= before.limits[check]));
+            let anyway = failing(&Calibration::new(&good, &[]).good).len();
+            prop_assert!(failing(&after.good).len() <= anyway + good.distances.len() / REJECTED_ONE_IN);
+        }
     }
 }

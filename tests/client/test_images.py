@@ -53,9 +53,9 @@ FILES = {
 
 @pytest.fixture(scope="module")
 def predict(cluster):
-    """The heatmap makes the result depend on the position of the pixels."""
+    """The heatmap makes the result depend on the position of the pixels. Warnings are about the file, not about its pixels."""
     with Client(f"http://{cluster.founder.http}") as client:
-        yield lambda image, **options: client.predict("anomaly", image, heatmap=True, **options).raw
+        yield lambda image, **options: client.predict("anomaly", image, heatmap=True, **options).raw | {"warnings": []}
 
 
 def test_the_model_notices_orientation_and_rounding(predict):

@@ -1,7 +1,7 @@
 //! The examples in the help of the main commands. `infer`, `run` and `jobs` have their own, with quotes and comments.
 
 /// Each is shown by the command that its words name, and by those above it.
-const EXAMPLES: [&str; 23] = [
+const EXAMPLES: [&str; 25] = [
     "up --models ./models",
     "node --models ./models --seed 10.0.0.5",
     "gateway --http 0.0.0.0:8080",
@@ -13,12 +13,14 @@ const EXAMPLES: [&str; 23] = [
     "models rollback weld",
     "status --json",
     "stations trigger press-1 --part 4711",
+    "stations restore press-1",
     "stations watch press-1",
     "stations switch press-1 --to weld",
     "records --station press-1 --verdict nok",
     "records export csv --to parts.csv",
     "token create",
     "keys create --name camera-7 --model weld",
+    "keys create --name anna --role engineer",
     "login",
     "explain 17",
     "drain edge-2",

@@ -1,6 +1,6 @@
 //! `lineside config check | show | push | history | undo | keepalived`.
 
-mod history;
+pub(super) mod history;
 mod keepalived;
 pub(super) mod push;
 mod rolling;

@@ -62,6 +62,9 @@ enum Action {
     Teach(Box<teach::TeachArgs>),
     /// Replay recorded images through a candidate, and show which verdicts would change
     Compare(Box<compare::CompareArgs>),
+    /// Replay records for a member's review or heat map
+    #[command(hide = true)]
+    Replay(Box<compare::replay::ReplayArgs>),
     /// Find the limits of an image check from images of good parts
     Limits(Box<limits::LimitsArgs>),
     /// Serve the previous version of a model again; nothing is deleted
@@ -96,6 +99,7 @@ impl ModelsArgs {
                     None => failure,
                 })
             }
+            Some(Action::Replay(args)) => args.run(),
             Some(Action::Load(args)) => change::change(method::MODELS_LOAD, args),
             Some(Action::Unload(args)) => change::change(method::MODELS_UNLOAD, args),
             Some(Action::Push(args)) => args.run(),
@@ -121,7 +125,10 @@ impl ModelsArgs {
 /// The command below this one that somebody may have meant by a word that is read as a model's name.
 fn meant(word: &str) -> Option<String> {
     let models = ModelsArgs::augment_args(clap::Command::new("models"));
-    let names = models.get_subcommands().map(|command| command.get_name().to_owned());
+    let names = models
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+        .map(|command| command.get_name().to_owned());
     names.filter(|name| strsim::damerau_levenshtein(name, word) <= name.len() / 4).min()
 }
 

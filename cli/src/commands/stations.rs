@@ -1,5 +1,6 @@
-//! `lineside stations`: lists the stations of the cluster, triggers one, or switches it to its standby.
+//! `lineside stations`: lists the stations of the cluster, and shows, triggers, switches, restores or removes one.
 
+mod revisions;
 mod watch;
 
 use std::{fmt::Write as _, time::Duration};
@@ -13,6 +14,7 @@ use lineside_wire::{Empty, MemberRow};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+use self::revisions::{Action, ChangeArgs};
 use super::connect::{ConnectArgs, members, not_answered};
 use crate::{
     exit::{Exit, Failure, Outcome},
@@ -42,6 +44,30 @@ pub(crate) struct StationsArgs {
 enum StationsCommand {
     /// List the stations (the default)
     List(CommonArgs),
+    /// Show a station with the recipes that it runs
+    Show {
+        /// The station's name
+        name: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show who changed a station, when, and what
+    History {
+        /// The station's name
+        name: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Bring back an earlier revision of a station, with its models
+    Restore {
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// The revision, as `history` lists it [default: the one before]
+        #[arg(long, value_name = "REVISION")]
+        to: Option<String>,
+    },
+    /// Remove a station; its records, images and models stay
+    Rm(ChangeArgs),
     /// Inspect a part and show the result
     #[command(after_help = "Exits with 0 only if the result is OK.")]
     Trigger {
@@ -101,6 +127,12 @@ impl StationsArgs {
             Some(StationsCommand::Watch { name, common }) => {
                 common.run(async |client, gateway, format| watch::run(client, gateway, &name, format).await)
             }
+            Some(StationsCommand::Show { name, common }) => {
+                common.run(async |client, gateway, format| show(client, gateway, &name, format).await)
+            }
+            Some(StationsCommand::History { name, common }) => revisions::history(&name, common),
+            Some(StationsCommand::Restore { change, to }) => change.run(Action::Restore(to)),
+            Some(StationsCommand::Rm(change)) => change.run(Action::Remove),
             Some(StationsCommand::List(common)) => common.run(list),
             None => self.common.run(list),
         }
@@ -162,6 +194,40 @@ async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
     let list = stations(client, gateway).await?;
     let problems = problems(&list);
     format.write(output::pasteable(listing(&list, &problems)), &list)?;
+    Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
+}
+
+async fn show(client: &Client, gateway: &MemberRow, name: &str, format: Format) -> Outcome {
+    let mut list = stations(client, gateway).await?;
+    list.stations.retain(|row| row.get("name").is_some_and(|own| own == name));
+    let Some(station) = list.stations.first().cloned().map(Value::Object) else {
+        let what = format!("there is no station {}", name.replace(char::is_control, " "));
+        return Err(Failure::new(
+            Exit::Failure,
+            what,
+            problems(&list).join("; "),
+            "`lineside stations` lists them",
+        ));
+    };
+    list.unreachable.clear();
+    let mut table = Table::new(["RECIPE", "NAME", "MODEL", "VERSION", "REGION", "THRESHOLD", "REVISION"]);
+    for (number, recipe) in station["recipe_details"].as_object().into_iter().flatten() {
+        let or = |key: &str, unset: &str| {
+            if recipe[key].is_null() { unset.to_owned() } else { cell(&recipe[key]) }
+        };
+        let [name, model, revision] = ["name", "model", "revision"].map(|key| cell(&recipe[key]));
+        table.row([
+            number.clone(),
+            name,
+            model,
+            or("version", "newest"),
+            or("region", "all"),
+            or("threshold", "the model's"),
+            revision,
+        ]);
+    }
+    let problems = problems(&list);
+    format.write(output::pasteable(format!("{}\n{table}", listing(&list, &problems))), &station)?;
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
 }
 

@@ -87,6 +87,20 @@ impl Progress {
     }
 }
 
+impl lineside_teach_engine::ProgressSink for Progress {
+    fn count(&mut self, step: &str, done: usize, total: usize) {
+        Self::count(self, step, done, total);
+    }
+
+    fn stage(&mut self, text: &str) {
+        Self::stage(self, text);
+    }
+
+    fn step(&mut self, text: &str) {
+        Self::step(self, text);
+    }
+}
+
 impl Drop for Progress {
     fn drop(&mut self) {
         self.wipe();

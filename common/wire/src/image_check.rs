@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Fault, FaultCode};
 
+/// The private PNG chunk by which a station says that it has scaled a camera's samples to 16 bits. It holds their bits.
+pub const FULL_RANGE_CHUNK: [u8; 4] = *b"fuLL";
+
 /// How the message of a failed check begins. Its fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
 const FAILURE: &str = "the image check failed: ";
 

@@ -104,6 +104,8 @@ struct Item<'a> {
     score: Option<f64>,
     /// Of a pipeline's box: the results of the steps that ran on its crop.
     results: Option<&'a RawValue>,
+    /// Of a taught model's anomaly: an item for each check that has failed.
+    failed_checks: Option<&'a RawValue>,
 }
 
 /// A pipeline's step on the whole image.
@@ -255,6 +257,9 @@ impl<'a> PredictionView<'a> {
         found.extend(
             top.into_iter().chain(&self.boxes).map(|item| Finding { item: item.clone(), is_decisive }),
         );
+        let checks =
+            self.anomaly.iter().filter_map(|anomaly| nested::<Vec<Item<'a>>>(anomaly.failed_checks?));
+        found.extend(checks.flatten().map(|item| Finding { item, is_decisive }));
         let Some(depth) = depth.checked_sub(1) else { return };
         let crops = self.boxes.iter().filter_map(|item| nested::<BTreeMap<String, &RawValue>>(item.results?));
         let whole_image = self.steps.and_then(nested::<Vec<Step<'a>>>).into_iter().flatten();
@@ -300,6 +305,9 @@ mod tests {
         let classes = json!({"labels": [{"label": "ok", "score": 0.9}, {"label": "crack", "score": 0.1}]});
         assert_eq!(found(&classes), (vec!["ok".into()], Some(0.9)));
         assert_eq!(found(&json!({"anomaly": {"score": 12.5}})), (vec![], Some(12.5)));
+        let taught =
+            json!({"anomaly": {"score": 0.75, "failed_checks": [{"label": "colour", "score": 0.75}]}});
+        assert_eq!(summary(&taught).labels, [Label { label: "colour".to_owned(), score: Some(0.75) }]);
     }
 
     #[test]

@@ -14,9 +14,11 @@ mod media;
 mod params;
 mod prediction;
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use lineside_gateway_core::{
     dispatch::InferenceError,
     endpoints::Target,
@@ -35,6 +37,12 @@ use prediction::{Output, PredictCall};
 
 /// Most labels or boxes that a client can ask for: as many as a node puts into an answer.
 const TOP_K_MAX: i64 = 1000;
+
+/// Has each warning of a response that is the verdict alone.
+const WARNING: HeaderName = HeaderName::from_static("x-lineside-warning");
+
+/// Most such headers: a node has fewer warnings, but an upstream may have any number.
+const WARNINGS_MAX: usize = 4;
 
 /// Names of a form's part that holds the input.
 const INPUT_PARTS: [&str; 4] = ["image", "file", "document", "text"];
@@ -74,8 +82,15 @@ pub fn answer<'a>(
         if let Some(element) = element {
             call.input.prefer_contiguous(element);
         }
-        let body = call.run(inference, room, Output { only_verdict, keep_as }).await?;
-        Ok(body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" }))
+        let warnings = Arc::new(OnceLock::new());
+        let output = Output { only_verdict, keep_as, warnings: Arc::clone(&warnings) };
+        let body = call.run(inference, room, output).await?;
+        let mut response =
+            body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" });
+        let texts = warnings.get().and_then(serde_json::Value::as_array).into_iter().flatten();
+        let values = texts.filter_map(|text| HeaderValue::from_str(text.as_str()?).ok());
+        response.headers.extend(values.take(WARNINGS_MAX).map(|value| (WARNING, value)));
+        Ok(response)
     })
 }
 
@@ -86,11 +101,12 @@ pub fn answer<'a>(
 pub async fn of_image(
     mut inference: Inference<'_>,
     id: &str,
-    name: &str,
+    (name, version): (&str, Option<&str>),
     image: Bytes,
+    parameters: Parameters,
 ) -> Result<Inspected, InferenceError> {
     inference.envelope.is_station = true;
-    let model = inference.task_model(name, None, TaskRoute::Predict)?;
+    let model = inference.task_model(name, version, TaskRoute::Predict)?;
     if model.spec.is_some_and(|spec| !spec.takes_image()) {
         return Err(invalid(format!("the model {name} takes no images")).into());
     }
@@ -98,7 +114,7 @@ pub async fn of_image(
     let keep_as = (shared.config().recent > 0).then(|| (id.to_owned(), format!("/v2/models/{name}/predict")));
     // The camera bounds its images, and uploads that fill the gateway must not stop a line.
     let room = shared.bodies.reserve(0)?;
-    let call = PredictCall::new(model, "", image, Parameters::new());
+    let call = PredictCall::new(model, "", image, parameters);
     let call = call.map_err(|rejection| invalid(rejection.message()))?;
     call.inspect(inference, room, keep_as).await
 }

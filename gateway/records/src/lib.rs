@@ -17,6 +17,7 @@ mod service;
 
 pub use backend::{Counted, Found, RecordBackend, Request, unknown_record};
 pub use client::RecordsClient;
+pub use lineside_records::Record;
 pub use params::{Call, CorrectParams, GetParams, SearchParams, SeriesParams};
-pub use routes::answer;
+pub use routes::{answer, rejection};
 pub use service::RecordService;

@@ -9,7 +9,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     transport::response::HttpResponse,
 };
-use lineside_records::{Record, RecordId};
+use lineside_records::{ImageInfo, Record, RecordId};
 use lineside_wire::{Fault, FaultCode};
 use serde_json::{Map, Value};
 
@@ -68,7 +68,7 @@ async fn respond(
         RecordAction::Csv => return download::csv(service, query()?, permit).await,
         RecordAction::Image => {
             let (record, bytes) = service.image(id()?, deadline).await?;
-            return held(&service, image_type(&record), bytes);
+            return held(&service, image_type(&record, &bytes), bytes);
         }
     };
     let json = service.json(call, deadline).await?;
@@ -92,12 +92,14 @@ fn correction(json: &[u8], id: &RecordId) -> Result<Map<String, Value>, Fault> {
     Ok(fields)
 }
 
-fn image_type(record: &Record) -> &'static str {
-    let stored = record.image.as_ref().map(|image| image.media_type.as_str());
-    IMAGE_TYPES.into_iter().find(|known| stored == Some(known)).unwrap_or("application/octet-stream")
+fn image_type(record: &Record, file: &[u8]) -> &'static str {
+    let stored = record.image.clone().unwrap_or_else(|| ImageInfo::of(file)).media_type;
+    IMAGE_TYPES.into_iter().find(|known| stored == *known).unwrap_or("application/octet-stream")
 }
 
-fn rejection(fault: Fault) -> Rejection {
+/// The response to a fault of the records.
+#[must_use]
+pub fn rejection(fault: Fault) -> Rejection {
     if fault.code == FaultCode::MethodNotFound {
         Rejection::new(StatusCode::NOT_FOUND, "RECORD_NOT_FOUND", fault.message)
     } else {

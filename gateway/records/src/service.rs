@@ -69,7 +69,11 @@ impl RecordService {
         self.ask(Request::Search(Box::new(search)), deadline).await
     }
 
-    pub(crate) async fn image(&self, id: RecordId, deadline: Instant) -> Result<(Record, Bytes), Fault> {
+    /// Returns a record and its image.
+    ///
+    /// # Errors
+    /// As [`Self::call`], or the record has no image.
+    pub async fn image(&self, id: RecordId, deadline: Instant) -> Result<(Record, Bytes), Fault> {
         let (record, _) = self.record(Permission::Records, &id, deadline).await?;
         Ok((record, self.ask(Request::Image(id), deadline).await?))
     }

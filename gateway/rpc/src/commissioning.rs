@@ -1,15 +1,16 @@
 //! Commissioning: an engineer's methods and routes for stations, cameras and teaching.
 //!
-//! Every one needs the right `stations.manage`. The member does the work, behind [`Commissioning`].
+//! All but a record's heat map need the right `stations.manage`. The member does the work, behind [`Commissioning`].
 
 mod routes;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::admission::auth::{Caller, Permission};
-use lineside_wire::{Fault, FaultCode, ModelName};
+use lineside_gateway_records::Record;
+use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -29,10 +30,14 @@ pub trait Commissioning: Send + Sync {
         engineer: Engineer,
     ) -> Later<'_, Result<Bytes, CameraFailure>>;
 
-    /// Stores an image to teach from, and returns its id.
-    fn add_image(&self, station: String, label: Label, file: Bytes) -> Later<'_, String>;
+    /// Stores an image to teach from, and returns its id. `record` is where it came from.
+    fn add_image(&self, of: OfRecipe, label: Label, record: Option<String>, file: Bytes)
+    -> Later<'_, String>;
 
-    fn image(&self, station: String, id: String) -> Later<'_, Option<Bytes>>;
+    fn image(&self, of: OfRecipe, id: String) -> Later<'_, Option<Bytes>>;
+
+    /// The heat map of a record's image, by the version that judged it.
+    fn heatmap(&self, record: Record, image: Bytes) -> Later<'_, Value>;
 
     fn put_backbone(&self, file: Bytes) -> Later<'_, ()>;
 }
@@ -58,11 +63,15 @@ pub struct CameraFailure {
 pub enum Call {
     GetSettings(OfStation),
     Check(StationChange),
+    Review(StationChange),
     Apply(StationChange),
+    History(OfStation),
     Remove(Removal),
     ListCameras(OfMember),
-    GetTeaching(OfStation),
+    GetTeaching(OfRecipe),
     LabelImages(Labelling),
+    CopyImages(CopyParams),
+    Report(OfVersion),
     Teach(TeachParams),
     Cancel(OfStation),
     Publish(PublishParams),
@@ -76,11 +85,35 @@ pub struct OfStation {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
+pub struct OfVersion {
+    pub model: ModelName,
+    pub version: Option<ModelVersion>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OfRecipe {
+    pub station: String,
+    /// 0 for a station without `recipes`.
+    #[serde(default)]
+    pub recipe: u16,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopyParams {
+    pub station: String,
+    pub from: u16,
+    pub recipe: u16,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct OfMember {
     pub member: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StationChange {
     /// The keys of a `[[stations]]` table.
@@ -91,6 +124,15 @@ pub struct StationChange {
     pub password: Option<Secret>,
     /// Likewise.
     pub certificate: Option<Secret>,
+    /// By the number of a recipe: the id of the taught result that it gets as its version.
+    #[serde(default)]
+    pub taught: BTreeMap<String, String>,
+    /// Whether it is applied even if a NOK becomes OK, or nothing was compared.
+    #[serde(default)]
+    pub accept: bool,
+    /// Whether a review compares anew.
+    #[serde(default)]
+    pub fresh: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -104,6 +146,8 @@ pub struct Removal {
 #[serde(deny_unknown_fields)]
 pub struct Labelling {
     pub station: String,
+    #[serde(default)]
+    pub recipe: u16,
     pub images: Vec<String>,
     /// `None` deletes them, and so must be given.
     #[serde(deserialize_with = "Option::deserialize")]
@@ -114,16 +158,26 @@ pub struct Labelling {
 #[serde(deny_unknown_fields)]
 pub struct TeachParams {
     pub station: String,
+    #[serde(default)]
+    pub recipe: u16,
     pub model: ModelName,
-    /// `None` for the station's, and empty for the whole image.
+    /// `None` for the recipe's, and empty for the whole image.
     pub region: Option<Vec<u32>>,
     pub size: Option<u32>,
+    /// `None` leaves a check as the serving version has it, or at its default.
+    pub surface: Option<bool>,
+    pub colour: Option<bool>,
+    pub presence: Option<bool>,
+    #[serde(default)]
+    pub keep_odd: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublishParams {
     pub station: String,
+    #[serde(default)]
+    pub recipe: u16,
     pub threshold: Option<f64>,
     /// Whether it may take over from a model of the same name.
     #[serde(default)]
@@ -149,7 +203,9 @@ impl fmt::Debug for Secret {
 
 impl Call {
     pub(crate) async fn run(self, shard: &Shard, caller: &Caller) -> Result<Value, Fault> {
-        if let Self::Publish(_) = self {
+        if matches!(&self, Self::Publish(_))
+            || matches!(&self, Self::Apply(change) if !change.taught.is_empty())
+        {
             shard.shared.auth.may(caller, Permission::Push, None)?;
         }
         backend(shard)?.call(self, engineer(shard, caller)).await

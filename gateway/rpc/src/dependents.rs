@@ -1,6 +1,6 @@
 //! The pipelines, recipes and stations that depend on a model.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::{HeaderName, HeaderValue};
 use lineside_gateway_core::{
@@ -9,6 +9,7 @@ use lineside_gateway_core::{
     transport::response::HttpResponse,
 };
 use lineside_wire::{MemberRow, ModelName, ModelVersion};
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{Duration, Instant};
 
@@ -32,10 +33,22 @@ pub struct Dependents {
     pub pipelines: BTreeSet<(ModelName, Option<ModelVersion>)>,
     /// Each as a message names it, with the pipeline through which it depends.
     pub stations: Vec<(String, Option<ModelName>)>,
+    /// Of those that use the model itself, by the same names.
+    pub recipes: BTreeMap<String, Use>,
+}
+
+/// How a recipe uses a model.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Use {
+    /// The version that it pins.
+    pub version: Option<u64>,
+    /// What the model gets of an image.
+    pub region: Option<[u32; 4]>,
 }
 
 impl Dependents {
-    /// Leaves out the pipelines that pin a version which is not `affected`.
+    /// Leaves out the pipelines and recipes that pin a version which is not `affected`.
     pub fn find(
         model: &ModelName,
         affected: impl Fn(ModelVersion) -> bool,
@@ -54,18 +67,25 @@ impl Dependents {
         for station in &stations.stations {
             let text = |key| station.get(key).and_then(Value::as_str).unwrap_or_default();
             let recipes = station.get("recipes").and_then(Value::as_object).into_iter().flatten();
-            let mut uses =
-                Vec::from_iter(recipes.map(|(number, model)| {
-                    (format!("recipe {number} of "), model.as_str().unwrap_or_default())
-                }));
+            let mut uses = Vec::from_iter(recipes.map(|(number, model)| {
+                (number.as_str(), format!("recipe {number} of "), model.as_str().unwrap_or_default())
+            }));
             if uses.is_empty() {
-                uses.push((String::new(), text("model")));
+                uses.push(("0", String::new(), text("model")));
             }
-            for (recipe, used) in uses {
+            for (number, recipe, used) in uses {
                 let pipeline =
                     found.pipelines.iter().map(|(name, _)| name).find(|name| name.as_str() == used);
-                if pipeline.is_some() || used == model.as_str() {
-                    found.stations.push((format!("{recipe}the station {}", text("name")), pipeline.cloned()));
+                let name = format!("{recipe}the station {}", text("name"));
+                // An earlier release lists only the station's region.
+                let details =
+                    station.get("recipe_details").and_then(|all| all.get(number)).and_then(Value::as_object);
+                let how = Use::deserialize(details.unwrap_or(station)).unwrap_or_default();
+                if used == model.as_str() && how.version.map(ModelVersion).is_none_or(&affected) {
+                    found.recipes.insert(name.clone(), how);
+                    found.stations.push((name, None));
+                } else if pipeline.is_some() {
+                    found.stations.push((name, pipeline.cloned()));
                 }
             }
         }
@@ -121,7 +141,16 @@ impl Dependents {
                 Some(pipeline) => {
                     broken.contains(pipeline).then(|| format!("inspects with the pipeline {pipeline}"))
                 }
-                None => unusable.clone().or_else(other_words),
+                None => match self.recipes.get(name).copied().unwrap_or_default() {
+                    Use { version: Some(pin), .. } => check
+                        .rolled_back
+                        .contains(&ModelVersion(pin))
+                        .then(|| format!("pins {model} version {pin}")),
+                    Use { region, .. } => {
+                        let other_region = || Some(needs(&trial.framing?.misfit(region)?));
+                        unusable.clone().or_else(other_words).or_else(other_region)
+                    }
+                },
             };
             sentences.extend(why.map(|why| format!("{name} {why}")));
         }
@@ -142,6 +171,8 @@ pub async fn warn(shard: &Shard, caller: &Caller, model: &str, mut response: Htt
 #[cfg(test)]
 mod tests {
     use lineside_gateway_core::cluster::management::RollbackTrial;
+    use lineside_wire::teaching::Framing;
+    use serde_json::json;
 
     use super::*;
 
@@ -159,6 +190,7 @@ mod tests {
                 ("B".to_owned(), Some(name("free"))),
                 ("C".to_owned(), Some(name("old"))),
             ],
+            recipes: BTreeMap::new(),
         };
         let check = RollbackCheck {
             version: ModelVersion(1),
@@ -166,6 +198,30 @@ mod tests {
             trial: Some(trial),
         };
         dependents.broken_by(&name("m"), &check)
+    }
+
+    #[test]
+    fn rollback_breaks_a_recipe_by_its_region_or_its_pin() {
+        let recipe =
+            |version: Option<u64>, right: u32| json!({"version": version, "region": [0, 0, right, 9]});
+        let row = json!({
+            "name": "cell",
+            "recipes": {"1": "m", "2": "m", "3": "m", "4": "m"},
+            "recipe_details": {"1": recipe(None, 9), "2": recipe(None, 5), "3": recipe(Some(1), 5), "4": recipe(Some(2), 9)},
+        });
+        let stations =
+            StationList { stations: vec![row.as_object().unwrap().clone()], ..StationList::default() };
+        let framing = Some(Framing { has_region: false, station_region: Some([0, 0, 9, 9]) });
+        let trial = Some(RollbackTrial { framing, ..RollbackTrial::default() });
+        let check = RollbackCheck { version: ModelVersion(1), rolled_back: vec![ModelVersion(2)], trial };
+        let model = "m".parse().unwrap();
+        assert_eq!(
+            Dependents::find(&model, |_| true, &[], &stations).broken_by(&model, &check),
+            [
+                "recipe 2 of the station cell needs m, whose version 1 was taught on [0, 0, 9, 9], and gets [0, 0, 5, 9]",
+                "recipe 4 of the station cell pins m version 2"
+            ]
+        );
     }
 
     #[test]

@@ -90,8 +90,9 @@ impl GatewayRpc {
     pub async fn inspect(
         &self,
         station: &str,
-        model: &str,
+        (model, version): (&str, Option<u64>),
         image: Bytes,
+        parameters: lineside_wire::Parameters,
         deadline: Instant,
     ) -> Result<(ModelVersion, Prediction), Fault> {
         let (shard, now) = (&self.shard, Instant::now());
@@ -101,7 +102,9 @@ impl GatewayRpc {
         let caller = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
         let timeout = deadline.saturating_duration_since(now);
         let envelope = Envelope { has_permit: true, ..Envelope::new(now, Some(timeout)) };
-        match predict::of_image(Inference::new(&shard.gateway, &caller, envelope), &id, model, image).await {
+        let (inference, version) =
+            (Inference::new(&shard.gateway, &caller, envelope), version.map(|version| version.to_string()));
+        match predict::of_image(inference, &id, (model, version.as_deref()), image, parameters).await {
             Ok(predict::Inspected { version, prediction, flight }) => {
                 logged.flight = Some(flight);
                 logged.end_as(&shard.shared, Ok(()));

@@ -25,11 +25,12 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 22] = [
+const PUBLIC_FIELDS: [&str; 23] = [
     "name",
     "member",
     "model",
     "recipes",
+    "recipe_details",
     "region",
     "running",
     "trigger",

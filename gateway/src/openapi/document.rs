@@ -182,7 +182,7 @@ pub(super) fn parameter(place: &str, name: &str, schema: Value, about: &str) -> 
 }
 
 fn all_parameters() -> Map<String, Value> {
-    let topics = [parameters(), virtual_ip_parameter(), super::records::parameters()];
+    let topics = [parameters(), virtual_ip_parameter(), image_parameters(), super::records::parameters()];
     topics
         .iter()
         .filter_map(Value::as_object)
@@ -195,6 +195,14 @@ fn virtual_ip_parameter() -> Value {
     let flag = json!({"type": "string", "enum": ["", "1", "0"]});
     let about = "Check whether this machine may hold the virtual IP; for keepalived.";
     json!({"VirtualIp": parameter("query", "virtual-ip", flag, about)})
+}
+
+fn image_parameters() -> Value {
+    let recipe = json!({"type": "integer", "minimum": 0, "maximum": 65_535});
+    json!({
+        "ImageRecipe": parameter("query", "recipe", recipe, "The recipe's number; default: 0, for a station without `recipes`."),
+        "ImageRecord": parameter("query", "record", json!({"type": "string"}), "The record that the image is from."),
+    })
 }
 
 fn parameters() -> Value {

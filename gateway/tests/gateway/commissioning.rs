@@ -8,7 +8,10 @@ use std::sync::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::{ApiKeyOrder, KeyRole};
-use lineside_gateway::commissioning::{Call, CameraFailure, Commissioning, Engineer, Label, StationChange};
+use lineside_gateway::{
+    commissioning::{Call, CameraFailure, Commissioning, Engineer, Label, OfRecipe, StationChange},
+    records::Record,
+};
 use lineside_wire::Fault;
 use serde_json::{Value, json};
 
@@ -17,8 +20,8 @@ use crate::{gate::Gate, keys::Office};
 /// Every route, with a body that it accepts.
 const ROUTES: [(&str, &str, &str); 4] = [
     ("POST", "/v1/cameras/test", r#"{"settings":{"camera":"http://camera/"}}"#),
-    ("POST", "/v1/teaching/press/images?label=good", "image"),
-    ("GET", "/v1/teaching/press/images/1", ""),
+    ("POST", "/v1/teaching/press/images?label=good&recipe=2&record=019b-ab12", "image"),
+    ("GET", "/v1/teaching/press/images/1?recipe=2", ""),
     ("PUT", "/v1/teaching/backbone", "file"),
 ];
 
@@ -28,6 +31,10 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
     vec![
         ("stations.settings", station.clone()),
         ("stations.check", change.clone()),
+        ("stations.review", change.clone()),
+        ("stations.history", station.clone()),
+        ("teaching.copy", json!({"station": "press", "from": 0, "recipe": 1})),
+        ("teaching.report", json!({"model": "add"})),
         ("stations.apply", change),
         ("stations.remove", json!({"station": "press", "revision": "1"})),
         ("cameras.list", json!({"member": "press"})),
@@ -66,10 +73,15 @@ impl Commissioning for Workbench {
             Call::Check(_) | Call::Apply(_) | Call::Remove(_) => {
                 json!({"toml": "", "revision": null, "warnings": []})
             }
+            Call::Review(_) => {
+                json!({"running": null, "error": null, "changes": [], "recipes": [], "needs_accept": false, "blockers": []})
+            }
+            Call::History(_) => json!({"revisions": []}),
+            Call::Report(_) => json!({"taught": null, "threshold": null}),
             Call::ListCameras(_) => json!({"cameras": []}),
             Call::GetTeaching(_) => json!({"images": [], "running": null, "error": null, "taught": null}),
             Call::Publish(_) => json!({"model": "add", "version": "2"}),
-            Call::LabelImages(_) | Call::Teach(_) | Call::Cancel(_) => json!({}),
+            Call::LabelImages(_) | Call::CopyImages(_) | Call::Teach(_) | Call::Cancel(_) => json!({}),
         })
     }
 
@@ -86,11 +98,21 @@ impl Commissioning for Workbench {
         })
     }
 
-    fn add_image(&self, _: String, _: Label, _: Bytes) -> BoxFuture<'_, Result<String, Fault>> {
+    fn add_image(
+        &self,
+        _: OfRecipe,
+        _: Label,
+        _: Option<String>,
+        _: Bytes,
+    ) -> BoxFuture<'_, Result<String, Fault>> {
         self.give("1".to_owned())
     }
 
-    fn image(&self, _: String, _: String) -> BoxFuture<'_, Result<Option<Bytes>, Fault>> {
+    fn heatmap(&self, _: Record, _: Bytes) -> BoxFuture<'_, Result<Value, Fault>> {
+        self.give(json!({"width": 1, "height": 1, "png": "", "region": null, "version": "1"}))
+    }
+
+    fn image(&self, _: OfRecipe, _: String) -> BoxFuture<'_, Result<Option<Bytes>, Fault>> {
         self.give(Some(Bytes::from_static(b"\xff\xd8\xff\xe0")))
     }
 

@@ -292,7 +292,7 @@ const WITHOUT_MODEL_IN_BODY: &str = "
     POST /v2/systemsharedmemory/unregister /v2/systemsharedmemory/region/{region}/register
     POST /v2/systemsharedmemory/region/{region}/unregister
     GET /v1/stations /v1/records /v1/records/series /v1/records/csv /v1/records/{record}
-    GET /v1/records/{record}/image /v1/stations/{station}/image
+    GET /v1/records/{record}/image /v1/records/{record}/heatmap /v1/stations/{station}/image
     POST /v1/login
     POST /v1/stations/{station}/trigger /v1/stations/{station}/switch
     POST /v1/cameras/test /v1/teaching/{station}/images

@@ -29,7 +29,7 @@ pub const AUTO_ROUTE: (&str, &str) = ("x-lineside-route", "auto");
 pub(crate) const PART: &str = "part";
 
 /// What a JPEG, PNG or TIFF file begins with.
-const PICTURES: [&[u8]; 4] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*"];
+const PICTURES: [&[u8]; 6] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
 
 /// What a message holds.
 #[derive(Debug)]

@@ -49,5 +49,5 @@ pub use sections::{
     Preset, host_name, usual_data_dir,
 };
 pub use show::{Style, sample, show_json, show_text};
-pub use stations::{draft, judging::Judging};
+pub use stations::{draft, history as station_history, judging::Judging, recipes};
 pub use units::{Size, read_time};

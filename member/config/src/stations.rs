@@ -1,16 +1,17 @@
 //! The settings of `[[stations]]`.
 
 pub mod draft;
+pub mod history;
 pub(crate) mod judging;
+pub mod recipes;
 mod trigger;
-
-use std::collections::BTreeMap;
 
 use lineside_station::{STATIONS_MAX, StationConfig};
 use lineside_station_camera::redact;
 use lineside_wire::ModelName;
 use toml::de::DeValue;
 
+use self::recipes::Recipes;
 pub(super) use self::trigger::TriggerTable;
 use super::{
     error::{InvalidConfig, Mistake},
@@ -42,8 +43,16 @@ impl Table for StationConfig {
         model: "the name of a model" as ModelOrEmpty;
         "The model or pipeline that gives the verdict. Without it and `recipes`, the station needs
         `record = true`, collects images, and passes no part."
-        recipes: "a table from up to 64 numbers, 1 to 65535, to models, for example { 1 = \"caps\", 2 = \"lids\" }" as Recipes;
-        "Instead of `model`: the model or pipeline for each number that the PLC or a call names."
+        version: "the number of a version, or \"auto\"";
+        "That model's version, which nodes keep loaded. \"auto\" follows the newest."
+        threshold: "a number between 0 and 1, or \"auto\"";
+        "For an anomaly model: a higher score fails. \"auto\" is the model's own threshold."
+        recipe_name: "a line of up to 64 characters" as AnyText;
+        "The product's name, for people."
+        recipes: "a table from up to 64 numbers, 0 to 65535, to models or tables, for example { 1 = \"caps\", 2 = { model = \"lids\", version = 3 } }" as Recipes;
+        "Instead of `model`: the recipe for each number that the PLC or a call names. A table has `model`,
+        and may have `name`, `version`, `region` and `threshold`. A trigger that names none gets the
+        recipe 0, if there is one."
         region: "[left, top, right, bottom] in pixels, or \"auto\"";
         "The part of each image that the model gets. \"auto\" is all of it. Records keep the whole image."
         deadline: "a duration from 1ms to 60s, longer than camera_delay";
@@ -54,6 +63,9 @@ impl Table for StationConfig {
         "The model's verdict for a bad part. Any third word is an error."
         record: "true or false";
         "Keep a record of each part, under the limits of `[records]`."
+        ok_images_kept: "a whole number from 0 to 1000";
+        "So many images of the latest OK parts stay in memory, and as many near the threshold. A correction
+        stores such an image. There are none with `records.ok_image_share = 0`."
         camera(camera.url): "an `http(s)://`, `rtsp(s)://` or `genicam://` URL, a device such as \"/dev/video0\", or \"none\""
             as CameraUrl;
         "An HTTP snapshot or MJPEG stream; with ffmpeg, an RTSP stream or a video device; with Aravis, a
@@ -112,6 +124,11 @@ impl Table for StationConfig {
         let (why, remedy) =
             self.camera.problem().or_else(|| Some((invalid()?.to_string(), "correct it in this table")))?;
         Some((format!("station {}: {why}", self.name), remedy))
+    }
+
+    fn read_tables(&mut self, key: &str, value: &Item<'_>, reader: &mut Reader<'_>) -> bool {
+        let recipes = (key == "recipes").then(|| Recipes::read_tables(value, reader)).flatten();
+        recipes.map(|recipes| self.recipes = recipes).is_some()
     }
 
     fn read_nested(&mut self, entry: &Item<'_>, reader: &mut Reader<'_>) {
@@ -197,24 +214,16 @@ impl ModelOrEmpty {
     }
 }
 
-/// Reads a table from numbers to models.
-struct Recipes;
+/// Reads a text that may be empty.
+struct AnyText;
 
-impl Recipes {
-    fn read(raw: &Raw) -> Option<BTreeMap<u16, String>> {
-        let Raw::Table(entries) = raw else { return None };
-        let recipe = |(number, model): &(String, String)| {
-            Some((number.parse().ok()?, model.parse::<ModelName>().ok()?.to_string()))
-        };
-        let recipes: BTreeMap<_, _> = entries.iter().map(recipe).collect::<Option<_>>()?;
-        // `1` and `01` are two keys to TOML.
-        (recipes.len() == entries.len()).then_some(recipes)
+impl AnyText {
+    fn read(raw: &Raw) -> Option<String> {
+        raw.text().map(str::to_owned)
     }
 
-    fn write(recipes: &BTreeMap<u16, String>) -> toml::Value {
-        toml::Value::Table(
-            recipes.iter().map(|(number, model)| (number.to_string(), model.as_str().into())).collect(),
-        )
+    fn write(text: &str) -> toml::Value {
+        text.into()
     }
 }
 

@@ -65,6 +65,11 @@ pub(super) trait Table: Clone + PartialEq + 'static {
     /// Checks the keys against each other, and against the tables before this one.
     fn problem(&self, others: &[Self]) -> Option<Problem>;
 
+    /// Reads a key whose value holds tables. `false` leaves the value to its row of [`Self::KEYS`].
+    fn read_tables(&mut self, _key: &str, _value: &Item<'_>, _reader: &mut Reader<'_>) -> bool {
+        false
+    }
+
     /// Reads the tables within this one, after its own keys.
     fn read_nested(&mut self, _tables: &Item<'_>, _reader: &mut Reader<'_>) {}
 
@@ -200,6 +205,9 @@ impl Reader<'_> {
         };
         let told = self.mistakes.len();
         for (name, value) in values.iter().filter(|(name, _)| T::NESTED != Some(&**name.get_ref())) {
+            if table.read_tables(name.get_ref(), value, self) {
+                continue;
+            }
             let mistake = set(&mut table, name, value, (self.place)(name.span()));
             self.mistakes.extend(mistake);
         }

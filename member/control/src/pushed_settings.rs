@@ -144,6 +144,14 @@ impl SettingsRpc {
         revisions.map_err(|error| Fault::new(FaultCode::Busy, error))
     }
 
+    /// Those and the ones that they have replaced, as far as these are kept.
+    pub async fn history(&self) -> Result<Vec<SettingsRevision>, Fault> {
+        let all = self.with_store(|store| Ok([store.superseded(), store.revisions()].concat())).await;
+        let mut all = all.map_err(|error| Fault::new(FaultCode::Busy, error))?;
+        all.sort_by_key(|revision| revision.header.id);
+        Ok(all)
+    }
+
     /// Runs work on the store, and signals the reload or restart that it asks for.
     async fn with_store<T: Send + 'static>(
         &self,

@@ -37,6 +37,8 @@ pub struct Own<'a> {
     pub copies: &'a [ModelCopy],
     /// The pipelines that serve on it or are about to.
     pub pipelines: &'a [SharedPipeline],
+    /// The versions that recipes of stations pin.
+    pub station_pins: &'a [(ModelName, ModelVersion)],
     /// The versions in its repository that do not serve.
     pub idle: &'a BTreeMap<ModelName, Vec<ModelVersion>>,
     /// What it remembers.
@@ -115,7 +117,7 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
         view.judge(copy, &mut plan);
     }
     let mut old = old_versions(&own, &view.contents);
-    old.retain(|copy| !is_pinned(copy, &view.machines));
+    old.retain(|copy| !is_pinned(copy, &view.machines) && !own.station_pins.contains(&key(copy)));
     // A pipeline that is loaded before its models have come would be listed as failed.
     let waits = |copy: &ModelCopy| {
         let models = models_of(copy, &view.machines).filter(|_| !copy.serves).unwrap_or_default();
@@ -255,13 +257,14 @@ impl<'a> View<'a> {
             && !self.own.known.is_deleted(winner, self.own.desired)
     }
 
-    /// Whether a pipeline here pins this version, or it is the newest of a pipeline, which may have been pushed to a machine
+    /// Whether a station or a pipeline here pins this version, or it is the newest of a pipeline, which may have been pushed to a machine
     /// that cannot run it.
     fn is_needed_before_it_serves(&self, copy: &ModelCopy) -> bool {
         let mut used = self.own.pipelines.iter().flat_map(|pipeline| &pipeline.models);
         let is_newest =
             || self.winners.range(key(copy)..).nth(1).is_none_or(|((name, _), _)| *name != copy.name);
         used.any(|used| used.name == copy.name && used.version == Some(copy.version))
+            || self.own.station_pins.contains(&key(copy))
             || (models_of(copy, &self.machines).is_some() && is_newest())
     }
 
@@ -420,6 +423,7 @@ pub(crate) mod tests {
                 node: node_id("own"),
                 copies: own,
                 pipelines: &[],
+                station_pins: &[],
                 idle: &BTreeMap::new(),
                 known,
                 desired: &self.desired,

@@ -104,6 +104,7 @@ impl TestNode {
         self.files.reconcile(&mut self.desired, &mut self.known, &inventory, now_ms);
         let (known, desired, labels) = (&self.known, &self.desired, &BTreeMap::new());
         let own = Own {
+            station_pins: &[],
             pipelines: &[],
             idle: &BTreeMap::new(),
             node,

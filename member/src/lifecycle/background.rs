@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lineside_commissioning::Commissioner;
 use lineside_member_control::{
     authority::{
         trust_agent::{MemberHost, MemberStore},
@@ -16,11 +17,10 @@ use lineside_member_control::{
     },
     cordon::OperatorOrders,
     data_dir::state_directory,
-    models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
+    models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, keep_station_pins, rollouts},
     replication::ServerDriver,
 };
 use lineside_member_serving::{
-    commissioning::Commissioner,
     gateway::{budgets, cluster_limits::ClusterLimits},
     records::{self, Recorder},
     stations::{Directory, Driver},
@@ -148,6 +148,10 @@ impl RunningMember {
     /// Runs the stations of this member, and lets its gateway find those of the others.
     pub(super) fn run_stations(&mut self) {
         let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
+        if let Some(node) = self.node.clone() {
+            let keep = keep_station_pins(node, Arc::clone(&cluster_state), self.settings.clone());
+            self.background.spawn(Box::pin(keep));
+        }
         let node = self.node.as_ref().map(Node::service);
         let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone(), node);
         drop(self.service.stations.set(Arc::downgrade(&directory)));

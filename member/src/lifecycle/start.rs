@@ -224,7 +224,8 @@ impl Base<'_> {
     fn open_models(&self, library: Option<RuntimeLibrary>, shares: bool) -> Result<Models, MemberError> {
         let Self { config, identity, .. } = *self;
         let catalog = shares.then(|| open_catalog(config, identity)).flatten();
-        let replicas = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
+        let mut replicas = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
+        replicas.station_pins = lineside_member_control::models::station_pins(config);
         let check = config.node.signed_only.then(|| only_signed(self.credentials.clone()));
         let node = library
             .map(|library| node_setup::start_node(config, identity, library, replicas, check.clone()))

@@ -25,6 +25,9 @@ pub(crate) struct Prediction {
     /// The response has only the worst of all steps.
     #[serde(skip_serializing)]
     pub(crate) image_check: Option<ImageReport>,
+    /// The response has those of all steps, each once.
+    #[serde(skip_serializing)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -42,6 +45,18 @@ pub(crate) struct Anomaly {
     pub(crate) score: f64,
     threshold: f64,
     pub(crate) anomalous: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<Check>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    failed_checks: Vec<Check>,
+}
+
+/// Of a taught model.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Check {
+    label: String,
+    score: f64,
 }
 
 /// A detected box, a region or a tile.

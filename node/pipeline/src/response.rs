@@ -1,6 +1,6 @@
 //! The prediction of a pipeline for images, as JSON.
 
-use std::mem::take;
+use std::{collections::BTreeSet, mem::take};
 
 use lineside_wire::{
     Datatype, Executed, Fault, FaultCode, ModelName, ModelVersion, Tensor, image_check::ImageReport,
@@ -36,6 +36,8 @@ struct Response<'a> {
     truncated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     image_check: Option<ImageReport>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    warnings: BTreeSet<String>,
     steps: Vec<StepReport<'a>>,
 }
 
@@ -81,6 +83,7 @@ impl Run {
     /// The response of a finished run, which gives up its boxes for it.
     pub(crate) fn response(&mut self) -> Result<Vec<u8>, Fault> {
         let reasons = self.reasons();
+        let warnings = BTreeSet::from_iter(self.outcomes.iter().flat_map(|outcome| outcome.warnings.clone()));
         let steps = self.outcomes.iter().zip(&self.plan.pipeline.steps);
         let checks = steps.filter_map(|(outcome, step)| Some((outcome.image_check?, &step.name)));
         // Of equal ones the first, which is that of the whole image if any is.
@@ -88,7 +91,8 @@ impl Run {
         if let Some((report, step)) = image_check.filter(|_| self.plan.has_verdict() && reasons.is_empty())
             && let Some(failure) = report.failure()
         {
-            let fault = Fault::new(FaultCode::InvalidParams, format!("{failure} (step {step:?})"));
+            let parts = Vec::from_iter([format!("{failure} (step {step:?})")].into_iter().chain(warnings));
+            let fault = Fault::new(FaultCode::InvalidParams, parts.join("; "));
             return Err(Fault { executed: Executed::Yes, ..fault });
         }
         let image_check = image_check.map(|(report, _)| report);
@@ -104,6 +108,7 @@ impl Run {
             boxes,
             truncated: self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
             image_check,
+            warnings,
             steps: self
                 .outcomes
                 .iter()

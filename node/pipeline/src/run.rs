@@ -67,6 +67,8 @@ pub(crate) struct Outcome {
     pub(crate) result: Option<Prediction>,
     /// The worst of its model's image checks.
     pub(crate) image_check: Option<ImageReport>,
+    /// Its model's warnings about the image.
+    pub(crate) warnings: Vec<String>,
     pub(crate) tensors: Vec<Tensor>,
     pub(crate) took: Duration,
 }

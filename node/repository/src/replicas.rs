@@ -40,6 +40,8 @@ pub struct ClusterModels {
     pub withheld: Vec<WithheldVersion>,
     /// Versions that a pipeline pins, while a newer one serves in the cluster and none is here.
     pub outdated_pins: Vec<VersionId>,
+    /// Versions that recipes of stations pin. They serve beside the newest, as those of a pipeline's steps do.
+    pub station_pins: Vec<VersionId>,
 }
 
 /// A version that was copied here.
@@ -73,7 +75,8 @@ impl ClusterModels {
         }
         let copies = changed(&self.copies, &before.copies).into_iter().map(|copy| &copy.name);
         let withheld = changed(&self.withheld, &before.withheld).into_iter().map(|version| &version.name);
-        let pins = changed(&self.outdated_pins, &before.outdated_pins).into_iter().map(|id| &id.name);
+        let pins = changed(&self.outdated_pins, &before.outdated_pins).into_iter();
+        let pins = pins.chain(changed(&self.station_pins, &before.station_pins)).map(|id| &id.name);
         copies.chain(withheld).chain(pins).cloned().collect()
     }
 }

@@ -85,7 +85,7 @@ pub(super) fn steps_of(scan: &Scan, id: &VersionId) -> Vec<StepId> {
 }
 
 impl Loader {
-    /// Notes the pins of the pipelines that serve or are to, also of a newest version that failed for lack of them.
+    /// Notes the pins of stations, and of the pipelines that serve or are to, also of a newest version that failed for lack of them.
     pub(super) fn find_pins(&mut self, scan: &Scan) {
         let mut pins = BTreeMap::<_, Vec<_>>::new();
         for name in scan.models.keys() {
@@ -101,6 +101,9 @@ impl Loader {
         // The file of one that serves may have been broken or changed since.
         for used in self.parts.loaded_models.pipelines().into_iter().flat_map(|pipeline| pipeline.models) {
             pins.entry(used.name).or_default().extend(used.version);
+        }
+        for id in &self.cluster.station_pins {
+            pins.entry(id.name.clone()).or_default().push(id.version);
         }
         self.pipelines.pins = pins;
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use lineside_node_repository as repository;
 use lineside_node_repository::{Files, VersionId};
 use lineside_node_runtime::backend::guarded;
-use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelVersion, Task};
+use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelVersion, Task, teaching::Framing};
 
 use super::Loader;
 use crate::{
@@ -24,6 +24,8 @@ pub struct Capabilities {
     rejection: Option<String>,
     /// The serving pipeline that it would take down, and why.
     misfit: Option<String>,
+    /// Which part of an image it was taught on.
+    framing: Option<Framing>,
 }
 
 impl Capabilities {
@@ -42,7 +44,14 @@ impl Capabilities {
         let sections = sections.into_iter().chain(engine.text.is_some().then_some("generate"));
         let rejection = engine.warnings.iter().find(|warning| **warning == engine.task_rejection).cloned();
         let verdicts = engine.tasks.iter().find_map(|task| Some(task.output.as_ref()?.verdicts.clone()));
-        Self { sections: sections.map(str::to_owned).collect(), verdicts, rejection, misfit: None }
+        let framing = engine.tasks.iter().find_map(|task| task.output.as_ref()?.framing);
+        Self { sections: sections.map(str::to_owned).collect(), verdicts, rejection, misfit: None, framing }
+    }
+
+    /// Which part of an image it was taught on; `None` if it was not taught.
+    #[must_use]
+    pub const fn framing(&self) -> Option<Framing> {
+        self.framing
     }
 
     /// The tasks of `before` that this version lacks, for a message; `None` where it has them all.

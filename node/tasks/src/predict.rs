@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   at load:   model.toml + `sources` ─> `complete` ─> `validate` ─> `input`, a decoder ─> probe
-//!   a request: `image`, `bmp` ─> `raster` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
+//!   a request: `image`, `bmp` ─> `depth` ─> `raster` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
 //! ```
 //!
 //! The decoders are `classification`, `detection`, `anomaly` and `embedding`. `regions` takes the same path for each crop
@@ -15,8 +15,10 @@ mod bmp;
 mod boxes;
 mod classification;
 mod complete;
+mod container;
 mod contours;
 mod decoded;
+mod depth;
 mod detection;
 mod detr;
 mod embedding;
@@ -56,7 +58,7 @@ use self::{
     anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
     image_check::ImageCheck, input::Input, pixels::Image, settings::Embedding, taught::Taught,
 };
-pub use self::{decoded::DecodedImage, image::is_read_in_place, measure::measure_image};
+pub use self::{decoded::DecodedImage, depth::BIT_DEPTHS, image::is_read_in_place, measure::measure_image};
 pub(crate) use self::{regions::Regions, settings::Predict};
 use crate::{
     ModelContext,
@@ -76,6 +78,7 @@ pub(crate) const ANSWERS_MAX: u32 = 1000;
 #[derive(Debug)]
 struct Predictor {
     input: Input,
+    bit_depth: Option<u8>,
     /// Indices of the outputs that the decoder reads, in its order.
     outputs: Vec<usize>,
     decoder: Decoder,
@@ -305,6 +308,7 @@ impl Predictor {
             .collect();
         Ok(Self {
             input,
+            bit_depth: settings.bit_depth,
             outputs,
             decoder,
             image_check: ImageCheck::new(settings)?,
@@ -321,20 +325,29 @@ impl Predictor {
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
         let threads = turn.threads();
-        let ((inputs, placement), checked) = turn.prepare(|| {
+        let ((inputs, placement), checked, warnings) = turn.prepare(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-            let image = image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?;
+            let decoded = DecodedImage::decode(element.slice_ref(files[0]))
+                .and_then(|decoded| decoded.at_depth(self.bit_depth))
+                .map_err(TaskError::Sent)?;
+            let [width, height] = decoded.size();
+            let image = decoded.crop([0, 0, width, height], self.input.is_gray());
             let checked = self.image_check.as_ref().map(|check| check.check(&image));
-            self.input.tensors(&image, threads).map(|tensors| (tensors, checked))
+            self.input.tensors(&image, threads).map(|tensors| (tensors, checked, decoded.warnings()))
         })?;
+        self.taught.check_view([placement.x.image, placement.y.image]).map_err(TaskError::Sent)?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
             let outputs = numbers(&outputs)?;
             let mut json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
             if let Some((check, report)) = self.image_check.as_ref().zip(checked) {
-                check.enforce(&report, &json).map_err(TaskError::Sent)?;
+                // An image of fewer bits fails as too dark, and more light would not help.
+                let explained =
+                    |failure: String| [&[failure.as_str()][..], &warnings[..]].concat().join("; ");
+                check.enforce(&report, &json).map_err(|failure| TaskError::Sent(explained(failure)))?;
                 image_check::append(&mut json, &report);
             }
+            response::append_warnings(&mut json, &warnings);
             report::attach(vec![predictions(&[json])?], self.report(&outputs, &placement, options.report))
         })
     }

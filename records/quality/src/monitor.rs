@@ -180,6 +180,14 @@ impl Quality {
 }
 
 impl StationQuality {
+    /// The same station with these models. One that stays keeps its counts and its baseline.
+    #[must_use]
+    pub fn with_models(&self, name: &str, models: &[&str]) -> Self {
+        let kept = self.entries.iter().filter(|entry| models.contains(&entry.model.as_str())).cloned();
+        self.quality.0.restored.lock().unwrap_or_else(PoisonError::into_inner).extend(kept);
+        self.quality.station(name, models)
+    }
+
     /// Forgets the station's pace: a standby gets no parts, and is not silent for that.
     pub fn stand_by(&self) {
         if let Some(first) = self.entries.first() {

@@ -32,6 +32,8 @@ pub(crate) struct Body {
     #[serde(skip_serializing_if = "Option::is_none")]
     recipe: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    recipe_revision: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     provider: Option<String>,
@@ -68,6 +70,7 @@ impl Row {
             station: record.station,
             part: record.part,
             recipe: record.recipe,
+            recipe_revision: record.recipe_revision,
             version: record.version,
             provider,
             precision: precision.filter(|precision| !precision.is_empty()),
@@ -103,6 +106,7 @@ impl Row {
             station: body.station,
             part: body.part,
             recipe: body.recipe,
+            recipe_revision: body.recipe_revision,
             model: body.model,
             version: body.version,
             provider: body.provider,
@@ -116,6 +120,7 @@ impl Row {
             durations: body.durations,
             request_id: body.request_id,
             image: body.image,
+            image_buffered: false,
             no_image: body.no_image,
             correction: body.correction,
         })

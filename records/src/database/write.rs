@@ -6,7 +6,8 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 use super::{Body, DatabaseError, OpenError, Row, connect, row::to_json, signed, unsigned};
 use crate::{
-    Correction, Member, Record, RecordId, images::size_on_disk, retention::Reading, series::SPANS_MS,
+    Correction, ImageInfo, Member, Record, RecordId, images::size_on_disk, retention::Reading,
+    series::SPANS_MS,
 };
 
 /// Free pages are given back beyond this size. Less is soon used again.
@@ -104,16 +105,31 @@ impl Database {
         Ok(transaction.commit()?)
     }
 
-    /// Sets or withdraws a correction. `None` if there is no such record.
+    /// `None` if there is no such record.
+    pub(crate) fn get(&self, id: &RecordId, member: &Member) -> Result<Option<Record>, DatabaseError> {
+        Ok(Row::load(&self.db, id)?.map(|(row, _)| row.into_record(member)).transpose()?)
+    }
+
+    /// Sets or withdraws a correction, and notes an `image` that was stored for it. `None` if there is no such record.
     pub(crate) fn correct(
         &mut self,
         id: &RecordId,
         correction: Option<Correction>,
+        image: Option<ImageInfo>,
         member: &Member,
     ) -> Result<Option<Record>, DatabaseError> {
         let transaction = self.db.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let Some((mut row, _)) = Row::load(&transaction, id)? else { return Ok(None) };
         row.body.correction = correction;
+        if let Some(image) = image {
+            let bytes = signed(size_on_disk(image.bytes));
+            transaction.execute(
+                "UPDATE records SET image_bytes = ? WHERE sequence = ?",
+                [bytes, signed(row.sequence)],
+            )?;
+            transaction.execute("UPDATE state SET image_bytes = image_bytes + ?", [bytes])?;
+            (row.body.image, row.body.no_image) = (Some(image), None);
+        }
         transaction.execute(DELETE_ENTRIES, [row.sequence, row.sequence + 1].map(signed))?;
         let facets = add_entries(&transaction, &row, &mut FacetIds::new())?;
         transaction.execute(

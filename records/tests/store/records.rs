@@ -27,6 +27,7 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         durations: Durations { total_ms: 41.5, inference_ms: Some(8.0), image_wait_ms: None },
         request_id: Some("r1".to_owned()),
         recipe: Some(2),
+        recipe_revision: Some("9f3c01ab".to_owned()),
         ..bad_part(4711, 5000)
     });
     store.close().await;
@@ -43,7 +44,8 @@ async fn record_and_image_survive_a_shutdown_unchanged() {
         "labels": [{"label": "pore", "score": 0.75}], "prediction": prediction, "prediction_omitted": false,
         "error": null, "durations": {"total_ms": 41.5, "inference_ms": 8.0, "image_wait_ms": null},
         "request_id": "r1", "image": {"media_type": "image/jpeg", "bytes": 5000}, "no_image": null,
-        "correction": null, "recipe": 2, "provider": "openvino", "precision": "bf16",
+        "correction": null, "recipe": 2, "recipe_revision": "9f3c01ab", "image_buffered": false,
+        "provider": "openvino", "precision": "bf16",
     });
     assert_eq!(json!(record), expected);
     for other in ["019b5f2c3a100000000001-weld", "019b5f2c3a110000000001-press"] {
@@ -67,6 +69,31 @@ async fn records_appear_without_a_flush_and_say_why_they_have_no_image() {
     assert_eq!(store.image(&records[0].id).await, Err(StoreError::NoImage));
     assert_eq!(store.health().images_dropped, 1);
     assert!(store.health().problem.unwrap().contains("records.bytes_max"));
+}
+
+#[tokio::test]
+async fn image_of_an_ok_part_waits_in_memory_and_a_correction_stores_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), &Settings::default());
+    let submit = |number: u64| {
+        let station = Some("press".to_owned());
+        store.submit(NewRecord { verdict: Verdict::Ok, station, images_kept: 2, ..bad_part(number, 100) });
+    };
+    (1..=4).for_each(submit);
+    store.flush().await;
+    let records = all(&store).await;
+    // The first is sampled, and the second has been displaced.
+    assert_eq!(Vec::from_iter(records.iter().map(|it| it.image_buffered)), [true, true, false, false]);
+    assert_eq!(store.image(&records[0].id).await.unwrap().1, jpeg(4, 100));
+    store.correct(&records[1].id, Some(correction(Verdict::Nok))).await.unwrap();
+
+    store.configure(&Settings { ok_image_share: 0.0, ..Settings::default() });
+    submit(5);
+    store.flush().await;
+    assert!(all(&store).await.iter().all(|record| !record.image_buffered));
+    store.close().await;
+    let reopened = open(directory.path(), &Settings::default());
+    assert_eq!(reopened.image(&records[1].id).await.unwrap().1, jpeg(3, 100));
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use lineside_wire::image_check::FULL_RANGE_CHUNK;
+
 /// How a format stores a pixel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -17,10 +19,11 @@ pub(crate) enum Format {
 }
 
 /// The names and numbers of the GenICam Pixel Format Naming Convention, and the older names of GigE Vision.
-const FORMATS: [(&str, u32, Format); 12] = [
+const FORMATS: [(&str, u32, Format); 13] = [
     ("Mono8", 0x0108_0001, Format::Mono8),
     ("Mono10", 0x0110_0003, Format::Deep(10)),
     ("Mono12", 0x0110_0005, Format::Deep(12)),
+    ("Mono14", 0x0110_0025, Format::Deep(14)),
     ("Mono16", 0x0110_0007, Format::Deep(16)),
     ("RGB8", 0x0218_0014, Format::Rgb),
     ("RGB8Packed", 0x0218_0014, Format::Rgb),
@@ -156,7 +159,13 @@ impl Layout {
         encoder.set_compression(png::Compression::NoCompression);
         encoder
             .write_header()
-            .and_then(|mut writer| writer.write_image_data(samples.as_flattened()))
+            .and_then(|mut writer| {
+                // Else a model's `bit_depth` would scale them again. In Mono16, a camera may use only the low bits.
+                if bits < 16 {
+                    writer.write_chunk(png::chunk::ChunkType(FULL_RANGE_CHUNK), &[bits as u8])?;
+                }
+                writer.write_image_data(samples.as_flattened())
+            })
             .expect("the samples have the image's size, and memory takes any write");
         File { head: Vec::new(), rows: file.into() }
     }
@@ -213,13 +222,23 @@ mod tests {
 
     #[test]
     fn each_depth_spans_black_to_white_and_loses_no_bit() {
-        for (name, white) in [("Mono10", 1023_u16), ("Mono12", 4095), ("Mono16", 65_535)] {
+        for (name, white) in [("Mono10", 1023_u16), ("Mono12", 4095), ("Mono14", 16_383), ("Mono16", 65_535)]
+        {
             let data = [0, 1, white / 2, white].map(u16::to_le_bytes).concat();
             let samples = decoded(name, [2, 2], &data, 0).into_luma16().into_raw();
             let back = samples
                 .iter()
                 .map(|sample| (f64::from(*sample) * f64::from(white) / 65_535.0).round() as u16);
             assert_eq!((back.collect::<Vec<_>>(), samples[3]), (vec![0, 1, white / 2, white], 65_535));
+        }
+    }
+
+    #[test]
+    fn only_a_file_with_scaled_samples_is_marked() {
+        for (bits, is_marked) in [(12, true), (16, false)] {
+            let layout = Layout { width: 2, height: 2, format: Format::Deep(bits), is_big_endian: false };
+            let file = layout.encode(&[0; 8], 0).unwrap().rows;
+            assert_eq!(file.windows(4).any(|name| name == FULL_RANGE_CHUNK), is_marked);
         }
     }
 

@@ -175,6 +175,8 @@ pub struct Counts {
 #[derive(Debug)]
 pub struct Machine {
     timing: Timing,
+    /// The deadline from the next part on. A result that the PLC can still read keeps its own.
+    next_deadline: Duration,
     plc: PlcSignals,
     running: Option<Running>,
     pairing: Option<Pairing>,
@@ -205,6 +207,7 @@ impl Machine {
     pub fn new(timing: Timing, now: Instant) -> Self {
         Self {
             timing,
+            next_deadline: timing.deadline,
             plc: PlcSignals::default(),
             running: None,
             pairing: (timing.mode == Mode::PerPart).then(|| Pairing::new(timing.deadline)),
@@ -223,6 +226,11 @@ impl Machine {
     /// The same as one of two members. It is not active yet.
     pub fn with_standby(self, condition: Condition) -> Self {
         Self { role: Some(Role::new(condition)), ..self }
+    }
+
+    /// Sets the deadline of the parts that are not triggered yet.
+    pub fn set_deadline(&mut self, deadline: Duration) {
+        self.next_deadline = deadline;
     }
 
     /// Applies an input, and returns what to do, in order.
@@ -459,6 +467,7 @@ impl Machine {
     }
 
     fn begin(&mut self, part: Option<Part>, now: Instant) -> u64 {
+        self.timing.deadline = self.next_deadline;
         self.counts.triggers += 1;
         let number = self.counts.triggers;
         self.result = None;

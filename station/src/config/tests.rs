@@ -51,7 +51,7 @@ fn logix(tag: &str) -> Protocol {
 const S7: Protocol = Protocol::S7 { db: 1, rack: 0, slot: 1, connection: S7Connection::Auto };
 
 fn with_recipe(number: u16, station: StationConfig) -> StationConfig {
-    StationConfig { model: String::new(), recipes: [(number, "caps".to_owned())].into(), ..station }
+    StationConfig { model: String::new(), recipes: [(number, Recipe::of("caps"))].into(), ..station }
 }
 
 #[test]
@@ -62,6 +62,7 @@ fn mistakes_are_rejected_by_key() {
         server("[::]:502", &["::1"]),
         client("plc.example:502", 65_514),
         client("[::1]:502", 0),
+        with_recipe(0, call()),
         with_recipe(1, call()),
         speaking(logix("Program:Main.Line"), "plc", 0, 32),
         speaking(S7, "plc:1102", 32_746, 0),
@@ -77,6 +78,8 @@ fn mistakes_are_rejected_by_key() {
         (StationConfig { camera_delay: Duration::ZERO, ..call() }, "camera_delay"),
         (StationConfig { pass: "all right".to_owned(), ..call() }, "pass"),
         (StationConfig { fail: "OK".to_owned(), ..call() }, "fail"),
+        (StationConfig { threshold: Some(1.0), ..call() }, "threshold"),
+        (StationConfig { version: Some(1), ..with_recipe(1, call()) }, "version"),
         (StationConfig { camera: CameraConfig::default(), ..call() }, "camera"),
         (station(TriggerConfig::Timer { interval: Duration::ZERO }), "trigger.interval"),
         (server("127.0.0.1:502", &[]), "trigger.allow"),
@@ -91,7 +94,6 @@ fn mistakes_are_rejected_by_key() {
         ),
         (speaking(logix("Line[4]"), "plc", 0, 0), "trigger.tag"),
         (speaking(logix("Line"), "plc:0", 0, 0), "trigger.address"),
-        (with_recipe(0, call()), "recipes"),
         (with_recipe(1, station(TriggerConfig::Timer { interval: MINUTE })), "recipes"),
         (StationConfig { model: "seals".to_owned(), ..with_recipe(1, call()) }, "model"),
     ] {

@@ -119,7 +119,7 @@ async fn exchange<W: Words>(
     link: &mut Link,
     History { guard, read_back_failures, probes }: &mut History,
 ) -> Result<(), PlcError> {
-    let mut plc = Plc { words, config, map: link.map, read_back: ReadBack::Never };
+    let mut plc = Plc { words, config, map: link.config().register_map(), read_back: ReadBack::Never };
     plc.read_back = plc.choose_read_back(read_back_failures).await?;
     guard.reconnect();
     let mut polls = interval(config.poll);
@@ -128,7 +128,8 @@ async fn exchange<W: Words>(
     let (mut trigger, mut shown, mut last_read_time) = (None, Finding::Watching, Duration::ZERO);
     let mut written: Option<StationSignals> = None;
     loop {
-        let started = Instant::now();
+        let (started, settings) = (Instant::now(), link.config());
+        plc.map = settings.register_map();
         let (mut read, mut own) = plc.read().await?;
         // The PLC may have set the trigger, which it does last, after the words beside it were copied.
         if !W::IS_ATOMIC && (trigger, read.trigger) == (Some(false), Some(true)) {
@@ -139,7 +140,7 @@ async fn exchange<W: Words>(
         read.selected = read.selected.filter(|_| started.elapsed() < QUIET);
         // The triggers in another station's block are not this one's parts.
         let is_running = if finding.may_write() {
-            link.apply(Input::Signals(read)).await.is_some()
+            link.apply_signals(read, settings).await.is_some()
         } else {
             !link.requests.is_closed()
         };

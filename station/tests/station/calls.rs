@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use lineside_station::{ErrorCode, InspectError, Outcome, TriggerConfig, TriggerError};
+use lineside_station::{ErrorCode, InspectError, Outcome, StationConfig, TriggerConfig, TriggerError};
 
 use crate::harness::{FAIL, LIMIT, PASS, TestStation, advance};
 
@@ -29,6 +29,28 @@ async fn call_gets_its_result_and_a_second_call_is_rejected() {
     let status = serde_json::to_value(handle.status()).unwrap();
     assert_eq!(status["counts"], json!({"triggers": 1, "ok": 1, "nok": 0, "errors": 0, "missed": 1}));
     assert!(status["problems"][0].as_str().unwrap().contains("missed"), "{status}");
+}
+
+#[tokio::test]
+async fn running_part_finishes_with_the_old_settings_and_the_next_has_the_new_ones() {
+    let mut test = TestStation::start(TriggerConfig::Call {}, LIMIT).await;
+    let (handle, old) = (test.handle.clone(), test.handle.config());
+    let new = StationConfig { version: Some(4), pass: "good".to_owned(), ..StationConfig::clone(&old) };
+    assert!(old.can_switch_to(&new));
+    for (config, prediction) in [(&*old, PASS), (&new, r#"{"verdict": "good"}"#)] {
+        let (result, recipe) = tokio::join!(handle.trigger(None, None), async {
+            let inference = test.inference().await;
+            test.station.switch_to(new.clone());
+            test.until(|status| status.recipe_details[&0]["version"] == 4).await;
+            let recipe = inference.request.recipe.clone();
+            inference.respond(prediction);
+            recipe
+        });
+        let result = result.unwrap();
+        assert_eq!((result.result, &result.recipe_revision), (Outcome::Ok, &Some(recipe.revision())));
+        assert_eq!(Some(recipe), config.recipe(None));
+    }
+    assert_eq!(handle.status().counts.ok, 2);
 }
 
 #[tokio::test]

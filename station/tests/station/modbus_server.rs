@@ -9,7 +9,7 @@ use tokio::{
 };
 use tokio_modbus::{ExceptionCode, client::Context, prelude::*};
 
-use lineside_station::{ModbusServerConfig, TriggerConfig, TriggerError};
+use lineside_station::{ModbusServerConfig, Recipe, StationConfig, TriggerConfig, TriggerError};
 use lineside_testing::{PATIENCE, eventually};
 
 use crate::harness::{FAIL, LIMIT, PASS, TestStation, advance};
@@ -78,6 +78,27 @@ async fn plc_runs_the_handshake() {
     .await;
     assert_eq!(test.handle.trigger(None, None).await.unwrap_err(), TriggerError::PlcOnly);
     assert_eq!(test.handle.status().problems, [""; 0]);
+}
+
+#[tokio::test]
+async fn second_product_comes_without_a_restart_or_a_change_of_the_plc() {
+    let mut test = start("127.0.0.1:0", "127.0.0.1", LIMIT).await;
+    let (mut plc, before) = (Plc::connect(&test).await, test.handle.config());
+    let recipes = [(0, Recipe::of("seals")), (2, Recipe::of("lids"))].into();
+    let next = StationConfig { model: String::new(), recipes, ..StationConfig::clone(&before) };
+    assert!(before.can_switch_to(&next));
+    let parts: [(&[u16], &str, u16); 3] =
+        [(&[1, 0, 7], "seals", 0), (&[1, 0, 8], "seals", 0), (&[1, 0, 9, 2], "lids", 2)];
+    for (words, model, recipe) in parts {
+        plc.write([0, 0, 0]).await;
+        plc.0.write_multiple_registers(BASE, words).await.unwrap().unwrap();
+        // While the first part runs.
+        test.station.switch_to(next.clone());
+        assert_eq!(test.predict(PASS).await.model, model);
+        let shown = plc.0.read_holding_registers(BASE + 9, 5).await.unwrap().unwrap();
+        assert_eq!(shown, [recipe, 0, 0, 1, words[2]]);
+    }
+    assert_eq!(test.handle.status().counts.ok, 3);
 }
 
 #[tokio::test]

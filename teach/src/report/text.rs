@@ -2,17 +2,21 @@
 
 use std::fmt::{self, Formatter};
 
-use super::{Report, Scored, chart::chart};
-use crate::{Origin, THRESHOLD};
+use super::{Report, chart::chart};
+use crate::{
+    Check, Example, Origin, THRESHOLD,
+    earlier::{Changes, Scored},
+};
 
 /// Most entries of a list.
-const LISTED_MAX: usize = 5;
+const LISTED_MAX: usize = 4;
 
 /// The unusual good images that are named.
 const UNUSUAL: usize = 3;
 
-/// Longest entry or note, in bytes.
-const LINE_BYTES_MAX: usize = 300;
+/// Longest entry and longest note, in bytes.
+const ENTRY_BYTES_MAX: usize = 240;
+const NOTE_BYTES_MAX: usize = 300;
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -22,12 +26,16 @@ impl fmt::Display for Report {
         self.threshold_table(f)?;
         if self.missed_defects_unknown {
             writeln!(f, "\nWithout bad images, nothing is known about missed defects. A model like this")?;
-            writeln!(f, "can miss half of them: teach again with --bad, or with corrected records.")?;
+            writeln!(f, "can miss most of them: teach again with --bad, or with corrected records.")?;
+        } else {
+            writeln!(f, "\nThese rates hold only for the kinds of defect that the bad images show.")?;
         }
         if self.overlap {
             writeln!(f, "\nGood and bad scores overlap, so every threshold makes errors. What helps: light")?;
             writeln!(f, "that shows the defect, a --region, a larger --size, or a trained model.")?;
         }
+        self.blind_spots(f)?;
+        list(f, "Changes from the version before", self.changes.iter().flat_map(changes))?;
         self.images(f)?;
         writeln!(f, "\nmodel.onnx: sha256 {}", self.model_sha256)
     }
@@ -38,6 +46,7 @@ impl Report {
         let ([width, height], [across, down]) = (self.image_size, self.patch_pixels);
         let (good, bad) = (self.good.len(), self.bad.len());
         writeln!(f, "Taught from {good} good and {bad} bad images of {width} x {height} pixels.")?;
+        writeln!(f, "Checks: {}.", Vec::from_iter(self.checks.iter().map(Check::to_string)).join(", "))?;
         if let Some(region) = self.station_region {
             writeln!(f, "They are a station's region {region}. Other callers must crop their images alike.")?;
         }
@@ -58,7 +67,34 @@ impl Report {
             "One patch covers {across:.0} x {down:.0} camera pixels. A smaller defect may not show."
         )?;
         writeln!(f, "One part takes {:.0} ms on one core of the machine that taught.", self.part_ms)?;
-        self.notes.iter().try_for_each(|note| writeln!(f, "{}", printable(note)))
+        self.notes.iter().try_for_each(|note| writeln!(f, "{}", printable(note, NOTE_BYTES_MAX)))
+    }
+
+    fn blind_spots(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\nWhat this model cannot see:")?;
+        writeln!(f, "  A wrong dimension, and a defect that the light does not show.")?;
+        for check in Check::ALL {
+            let text = match (check, self.checks.contains(&check)) {
+                // The limit leaves room for parts that are shifted or turned.
+                (Check::Surface, true) if self.fixed_position => {
+                    "A faint defect, unless --bad has one like it."
+                }
+                (Check::Surface | Check::Colour, true) => continue,
+                (Check::Surface, false) => "Scratches, dents and cracks: add --surface.",
+                (Check::Colour, false) => "A wrong colour: add --colour.",
+                (Check::Presence, true) => {
+                    "A component that is less than a patch out of place, or looks like its surroundings."
+                }
+                (Check::Presence, false) if self.fixed_position => {
+                    "A missing, moved or swapped component, or a turned part: add --presence."
+                }
+                (Check::Presence, false) => {
+                    "A missing, moved or swapped component: that needs parts in a fixed position."
+                }
+            };
+            writeln!(f, "  {text}")?;
+        }
+        Ok(())
     }
 
     fn threshold_table(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -92,8 +128,36 @@ impl Report {
         list(f, "Bad images that pass", self.bad.iter().filter(|image| image.score <= THRESHOLD).map(line))?;
         let pairs = self.near_duplicates.iter().map(|[one, other]| format!("{one} and {other}"));
         list(f, "Near duplicates, which flatter the figures and make the threshold too strict", pairs)?;
-        list(f, "Left out", self.left_out.iter().map(|image| format!("{}: {}", image.name, image.reason)))
+        let kept = self.odd.iter().filter(|image| image.kept);
+        let kept = kept.map(|image| format!("{}: its {} is odd", image.name, image.check));
+        list(f, "Odd good images that were kept, so that such parts pass", kept)?;
+        // From the last, so that an odd image does not hide behind files that are no images.
+        list(
+            f,
+            "Left out",
+            self.left_out.iter().rev().map(|image| format!("{}: {}", image.name, image.reason)),
+        )
     }
+}
+
+fn changes(changes: &Changes) -> Vec<String> {
+    let mut checks = Vec::from_iter(changes.checks_added.iter().map(|check| format!("{check} is now on")));
+    checks.extend(changes.checks_removed.iter().map(|check| format!("{check} is now off")));
+    for (check, ratio) in changes.limits.iter().filter(|(_, ratio)| 0.005 < (**ratio - 1.0).abs()) {
+        let way = if *ratio < 1.0 { "lower, so stricter" } else { "higher, so more lenient" };
+        checks.push(format!("the limit of {check} is {:.0} % {way}", (*ratio - 1.0).abs() * 100.0));
+    }
+    let verdicts = |words: &str, images: &[Example]| {
+        let named =
+            Vec::from_iter(images.iter().map(|image| format!("{} ({})", image.name, image.label.as_str())));
+        format!("Images that {words}: {}. {}", images.len(), named.join(", ")).trim_end().to_owned()
+    };
+    vec![
+        format!("Images added: {}. Removed: {}.", changes.images_added, changes.images_removed),
+        format!("Checks: {}.", if checks.is_empty() { "the same".to_owned() } else { checks.join("; ") }),
+        verdicts("now pass", &changes.now_passing),
+        verdicts("are now rejected", &changes.now_rejected),
+    ]
 }
 
 /// Writes nothing for an empty list.
@@ -102,7 +166,7 @@ fn list(f: &mut Formatter<'_>, title: &str, mut entries: impl Iterator<Item = St
         if at == 0 {
             writeln!(f, "\n{title}:")?;
         }
-        writeln!(f, "  {}", printable(&entry))?;
+        writeln!(f, "  {}", printable(&entry, ENTRY_BYTES_MAX))?;
     }
     match entries.count() {
         0 => Ok(()),
@@ -111,49 +175,7 @@ fn list(f: &mut Formatter<'_>, title: &str, mut entries: impl Iterator<Item = St
 }
 
 /// A file's name may hold anything.
-fn printable(text: &str) -> String {
-    let end = text.floor_char_boundary(LINE_BYTES_MAX);
+fn printable(text: &str, bytes_max: usize) -> String {
+    let end = text.floor_char_boundary(bytes_max);
     text[..end].replace(char::is_control, "?") + if end < text.len() { "..." } else { "" }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use lineside_wire::teaching::REPORT_BYTES_MAX;
-
-    use super::*;
-    use crate::{Calibration, Example, Examples, Label, Layout, Measurements, Sketch, VECTOR_BYTES};
-
-    fn report(name: &str, origin: Origin, bad: &[f32]) -> String {
-        let good = Vec::from_iter((100..130).map(|thousandths| thousandths as f32 / 1000.0));
-        let mut examples = Examples::default();
-        for at in 0..good.len() + bad.len() {
-            let label = if at < good.len() { Label::Good } else { Label::Bad };
-            examples.add(Example { name: format!("{name}{at}"), sha256: format!("{at:064}"), label, origin });
-            examples.leave_out(name.to_owned(), "it is broken".to_owned());
-        }
-        examples.notes = vec![name.to_owned(); 8];
-        let sketches = good.iter().map(|_| Sketch::new(&[0; VECTOR_BYTES])).collect();
-        let measured = Measurements { model_sha256: "0".repeat(64), sketches, part_time: Duration::ZERO };
-        let layout = Layout::new([640, 480], None, 224).unwrap();
-        Report::new(&examples, &layout, &Calibration::new(&good, bad), measured).to_string()
-    }
-
-    #[test]
-    fn report_says_what_is_not_known() {
-        let says = |report: String| {
-            ["nothing is known about missed defects", "scores overlap", "model-labelled"]
-                .map(|words| report.contains(words))
-        };
-        assert_eq!(says(report("a", Origin::Folder, &[])), [true, false, false]);
-        assert_eq!(says(report("a", Origin::Correction, &[0.11])), [false, true, false]);
-        assert_eq!(says(report("a", Origin::ModelLabelled, &[0.3])), [false, false, true]);
-    }
-
-    #[test]
-    fn names_cannot_make_it_too_long_or_control_a_terminal() {
-        let report = report(&"\u{1b}[2Jä".repeat(1000), Origin::Folder, &[0.01; 20]);
-        assert!(report.len() as u64 <= REPORT_BYTES_MAX && !report.contains('\u{1b}'), "{report}");
-    }
 }

@@ -16,7 +16,7 @@ use crate::{
         drain::Operator,
         passphrase::PassphraseArgs,
     },
-    config::{REPLACES_ALL, history, merge::entries},
+    config::{REPLACES_ALL, history, merge::entries, station_history},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress, Table},
 };
@@ -45,7 +45,7 @@ pub(crate) struct UndoArgs {
 }
 
 /// The revisions that members have, each with its administrator if the signature is valid.
-type History = BTreeMap<RevisionId, (SettingsRevision, Option<String>)>;
+pub(in crate::commands) type History = BTreeMap<RevisionId, (SettingsRevision, Option<String>)>;
 
 /// A revision without its values, which may be secrets.
 #[derive(Serialize)]
@@ -103,6 +103,7 @@ async fn undo(
         Failure::new(Exit::Failure, "nothing was undone", why, "push a file with the settings that you want")
     };
     let mut all = fetch(client, rows).await;
+    let revisions = Vec::from_iter(all.values().map(|(revision, _)| revision.clone()));
     let (id, (last, signer)) = all.pop_last().ok_or_else(|| cannot("no settings were pushed".to_owned()))?;
     let before = history::in_effect(&Vec::from_iter(all.values().map(|(revision, _)| revision.clone())));
     // Otherwise any member could have an administrator sign its own text.
@@ -131,11 +132,33 @@ async fn undo(
     let by =
         history::stamp(&last).map(|(time, author)| format!(", pushed at {time} by {}", printable(author)));
     output::note(format_args!("the last revision is {id}{}", by.unwrap_or_default()));
+    for line in taken_back(&last, &revisions) {
+        output::note(format_args!(
+            "{} back: {}",
+            if only_checks { "would take" } else { "taking" },
+            printable(&line)
+        ));
+    }
     if only_checks { Ok(planned) } else { push(client, rows, to, &text, false, &mut progress).await }
 }
 
+/// What the `last` of all revisions has changed. Only a station's values are named: others may be secrets.
+fn taken_back(last: &SettingsRevision, all: &[SettingsRevision]) -> Vec<String> {
+    let describe = |key: String| {
+        let Some(name) = key.strip_prefix("stations.") else { return Some(key) };
+        let history = station_history::of(all, name);
+        let entry = history.first().filter(|entry| entry.revision.header.id == last.header.id)?;
+        Some(format!(
+            "station {name}: {}",
+            Vec::from_iter(entry.changes.iter().map(ToString::to_string)).join("; ")
+        ))
+    };
+    let replaced = last.text.starts_with(REPLACES_ALL).then(|| "the replacement of all settings".to_owned());
+    replaced.into_iter().chain(entries(&last.text).into_keys().filter_map(describe)).collect()
+}
+
 /// Asks every member: one that joined late has not seen the revisions that were superseded before.
-async fn fetch(client: &Client, rows: &[MemberRow]) -> History {
+pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> History {
     let ask = async |row: &MemberRow| {
         let current = client
             .ask_member::<_, SettingsResult>(row.node, method::MEMBER_SETTINGS, &SettingsParams::LIST)
@@ -195,6 +218,6 @@ fn table(rows: &[Row<'_>]) -> Table {
     table
 }
 
-fn printable(text: &str) -> String {
+pub(in crate::commands) fn printable(text: &str) -> String {
     text.replace(char::is_control, "?")
 }

@@ -444,7 +444,7 @@ fn has_label(row: &MemberRow, label: Option<&str>) -> bool {
     own.is_some_and(|own| value.is_none_or(|value| own == value.trim()))
 }
 
-pub(super) fn told(pushed: &[Pushed], only_checks: bool) -> String {
+pub(in crate::commands) fn told(pushed: &[Pushed], only_checks: bool) -> String {
     let line = |Pushed { name, live, restarted, stopped }: &Pushed| {
         let all = [live.as_slice(), restarted].concat();
         let restart = match (restarted.is_empty(), only_checks) {

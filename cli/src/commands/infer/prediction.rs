@@ -29,6 +29,9 @@ pub(crate) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
             number(&anomaly["threshold"])
         )
     }));
+    let checks = prediction.get("anomaly").and_then(|anomaly| anomaly["failed_checks"].as_array());
+    let checks = checks.into_iter().flatten().filter_map(|check| check["label"].as_str());
+    lines.extend(checks.map(|check| format!("the {check} check failed")));
     let embedding = prediction.get("embedding").and_then(Value::as_array);
     lines.extend(embedding.map(|values| format!("embedding[{}] = {}", values.len(), shortened(values))));
     if lines.is_empty() {
@@ -42,6 +45,7 @@ pub(crate) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
         };
         lines.push(format!("truncated: {what}"));
     }
+    lines.extend(entries("warnings").filter_map(Value::as_str).map(|text| format!("warning: {text}")));
     lines.extend(entries("reasons").filter_map(Value::as_str).map(str::to_owned));
     lines.extend(prediction.get("verdict").and_then(Value::as_str).map(|word| format!("verdict: {word}")));
     lines

@@ -3,9 +3,9 @@
 //! Both run in this process, in turn. So the cluster never has the candidate, nothing is recorded or counted, and the
 //! run times are those of one machine.
 
-mod report;
+pub(super) mod replay;
 mod repository;
-mod runner;
+pub(super) mod text;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -14,14 +14,18 @@ use clap::Args;
 use lineside_client::Client;
 use lineside_node::{ExecutionOverride, Opening, Precision};
 use lineside_records::{Filter, Record};
+use lineside_teach_engine::{
+    comparison::{Comparison, Report},
+    replay::as_inspected,
+    runner::{self, Runner},
+};
 use lineside_wire::{ModelName, ModelVersion};
 use tempfile::TempDir;
 
-pub(super) use self::report::Report;
-use self::{report::Comparison, repository::Repositories, runner::Runner};
+use self::{repository::Repositories, text::Text};
 use super::push::temporary_directory;
 use crate::{
-    commands::records::{CommonArgs, filter::FilterArgs, source::as_inspected},
+    commands::records::{CommonArgs, filter::FilterArgs},
     config::Config,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, Progress},
@@ -143,8 +147,8 @@ impl CompareArgs {
             pages.warn_of_unreachable();
             let report = comparer.report(pages.has_more(), pages.unreachable())?;
             output::note_if_unoptimised();
-            format.write(&report, &report)?;
-            Ok(report.exit())
+            format.write(Text(&report), &report)?;
+            Ok(text::exit(&report))
         })
     }
 }
@@ -224,6 +228,6 @@ impl Comparer {
 
     /// `more` is whether older records were left out, `unreachable` the members whose records are missing.
     pub(super) fn report(self, more: bool, unreachable: Vec<String>) -> Result<Report, Failure> {
-        self.comparison.report(more, unreachable)
+        Ok(self.comparison.report(more, unreachable)?)
     }
 }

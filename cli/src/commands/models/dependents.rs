@@ -39,12 +39,14 @@ impl Change<'_> {
         }
     }
 
-    fn effects(&self, Dependents { pipelines, stations }: &Dependents) -> Vec<String> {
+    fn effects(&self, Dependents { pipelines, stations, recipes }: &Dependents) -> Vec<String> {
         let pipelines =
             pipelines.iter().map(|(name, pin)| format!("the pipeline {name} {}", self.effect(*pin)));
         let stations = stations.iter().map(|(who, pipeline)| match pipeline {
             Some(pipeline) => format!("{who} inspects with the pipeline {pipeline}"),
-            None => format!("{who} {}", self.effect(None)),
+            None => {
+                format!("{who} {}", self.effect(recipes.get(who).and_then(|it| it.version).map(ModelVersion)))
+            }
         });
         pipelines.chain(stations).collect()
     }

@@ -8,7 +8,8 @@ use std::{
 
 use lineside_hub::{Download, Event, Hub, HubError, HubSettings, Reference, Selection};
 use lineside_install::cache_directory;
-use lineside_wire::{ModelName, ModelVersion, method};
+use lineside_teach_engine::files::free_path;
+use lineside_wire::{ModelName, method};
 use serde::Serialize;
 use tokio::{runtime::Runtime, time::Instant};
 
@@ -29,9 +30,6 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Width of the progress bar, so that its line fits 80 columns.
 const BAR_COLUMNS: usize = 24;
-
-/// Names that show a model's directory to be a version itself, so that no other version can be put into it.
-const UNVERSIONED: [&str; 4] = ["onnx", "model.onnx", "model.gguf", "genai_config.json"];
 
 /// Where a model was downloaded from.
 #[derive(Clone, Debug, Serialize)]
@@ -74,22 +72,6 @@ fn write(reference: &Reference, directory: &Path, options: PullOptions) -> Outco
         )),
     }
     Ok(Exit::Ok)
-}
-
-/// The place of a version in a model's directory, or that directory itself, if it is not in use.
-pub(super) fn free_path(model: &Path, version: Option<ModelVersion>) -> Result<PathBuf, Failure> {
-    let path = version.map_or_else(|| model.to_owned(), |version| model.join(version.to_string()));
-    let (why, remedy) = if path.exists() {
-        ("it already exists", "give another --name, --version or --to".to_owned())
-    } else if UNVERSIONED.iter().any(|name| model.join(name).exists()) {
-        (
-            "the model there has no version directories",
-            format!("move its files into {}/1 first", model.display()),
-        )
-    } else {
-        return Ok(path);
-    };
-    Err(Failure::new(Exit::Failure, format!("cannot write {}", path.display()), why, remedy))
 }
 
 fn push(reference: &Reference, options: PullOptions) -> Outcome {
@@ -227,7 +209,7 @@ mod tests {
         assert_eq!(free_path(&model, version).unwrap(), model.join("2"));
 
         std::fs::rename(model.join("1"), model.join("onnx")).unwrap();
-        assert!(free_path(&model, version).unwrap_err().text().contains("notes/1 first"));
+        assert!(free_path(&model, version).unwrap_err().remedy.contains("notes/1 first"));
     }
 
     #[test]

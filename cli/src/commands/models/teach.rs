@@ -1,4 +1,4 @@
-//! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach` has the method.
+//! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach_engine` does the work.
 //!
 //! ```text
 //!   folders, records ─> store ─> learn ─> files ─> publish: compare, push
@@ -8,29 +8,32 @@
 //! The cluster is asked before and after, by separate connections: learning blocks this thread for minutes.
 
 mod backbone;
-mod files;
-mod folders;
-mod learn;
+mod checks;
 mod publish;
 mod records;
 mod serving;
-mod store;
-mod workers;
 
 use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::Args;
 use lineside_certs::roles;
-use lineside_teach::{Backbone, Example, Examples, GOOD_MIN, Label, Region, Report, SIZE, SIZES};
+use lineside_teach::{
+    Backbone, Example, Examples, GOOD_MIN, Label, Plan, Region, Report, SIZE, SIZES, THRESHOLD,
+};
+use lineside_teach_engine::{
+    depth, files, folders,
+    learn::{Framing, Teacher},
+    serving::Serving,
+    store::{Store, TeachingSet, uploaded_backbone},
+    workers,
+};
 use lineside_wire::{ModelName, ModelVersion, method};
 use serde::{Deserialize, Serialize};
 
 use self::{
-    learn::{Framing, Teacher},
+    checks::CheckArgs,
     publish::{Publication, Publisher},
     records::Recorded,
-    serving::Serving,
-    store::{Store, TeachingSet},
 };
 use super::{check::opening_by, versions::sharing};
 use crate::{
@@ -75,9 +78,14 @@ pub(super) struct TeachArgs {
     /// [default: 224]
     #[arg(long, value_name = "PIXELS", value_parser = clap::value_parser!(u32).range(i64::from(*SIZES.start())..=i64::from(*SIZES.end())))]
     size: Option<u32>,
+    #[command(flatten)]
+    checks: CheckArgs,
     /// Leave out the limits for brightness, contrast and sharpness
     #[arg(long)]
     no_image_check: bool,
+    /// The camera's bits in 16-bit files [default: from the files]
+    #[arg(long, value_name = "BITS", value_parser = super::limits::bit_depths())]
+    bit_depth: Option<u8>,
     /// Write it to DIR/NAME instead of pushing it
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
@@ -117,6 +125,15 @@ struct Station {
     region: Option<Region>,
 }
 
+/// Makes this process a member's child: it yields to inspections, and ends with its standard input.
+pub(super) fn become_child() {
+    workers::lower_priority();
+    std::thread::spawn(|| {
+        let _closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        Exit::Failure.end_process()
+    });
+}
+
 /// The command's JSON.
 #[derive(Serialize)]
 struct Taught<'a> {
@@ -133,11 +150,7 @@ struct Taught<'a> {
 impl TeachArgs {
     pub(super) fn run(self) -> Outcome {
         if self.for_member {
-            workers::lower_priority();
-            std::thread::spawn(|| {
-                let _closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-                Exit::Failure.end_process()
-            });
+            become_child();
         }
         let library = flags([("node.onnxruntime", "--onnxruntime", self.onnxruntime.clone())]);
         let config = self.common.connect.settings().clone().load(library)?.config;
@@ -147,27 +160,41 @@ impl TeachArgs {
         let mut progress =
             if self.for_member { Progress::for_program() } else { Progress::start(format == Format::Json) };
         let store = Store::open(&config.data_dir(), &mut progress)?;
-        let Inputs { mut examples, framing, station, serving, recorded_nok, .. } =
+        let Inputs { mut examples, framing, station, mut serving, recorded_nok, .. } =
             self.gather(&store, &mut progress)?;
+        let plan = self.plan(serving.as_mut(), &mut examples)?;
         let framing = self.flags_over(framing, station.as_ref())?;
+        let bit_depth = depth::find(framing.bit_depth, &store, &mut examples, &mut progress)?;
 
         let mut teacher = Teacher {
             store: &store,
             library: &opening.library,
             station_region: framing.station_region,
+            bit_depth,
             progress: &mut progress,
         };
         let survey = teacher.survey(&mut examples)?;
         self.check_counts(&examples)?;
         let (framing, layout) = survey.framing(framing, &mut examples)?;
-        let limits = framing.image_check.then(|| survey.limits(&mut examples));
-        teacher.progress.count("download", 0, 1);
-        let weights = backbone::read(self.backbone.as_deref(), format)?;
-        let (model, report) = teacher.learn(&Backbone::new(&weights), &layout, &examples)?;
-        drop(weights);
-        let settings = files::settings(limits.as_ref(), serving.as_ref());
-        let version = files::Version { model, settings, report: &report };
+        // With the odd images, which a later version may keep.
         let set = TeachingSet::new(framing, examples.all());
+        teacher.progress.count("download", 0, 1);
+        let weights =
+            backbone::read(self.backbone.as_deref(), &uploaded_backbone(&config.data_dir()), format)?;
+        let (model, lesson, measured) =
+            teacher.learn(&Backbone::new(&weights), (&plan, &layout), &survey, &mut examples)?;
+        let limits = framing.image_check.then(|| survey.limits(&mut examples));
+        let report = Report::new(&plan, &lesson, &examples, measured);
+        drop(weights);
+        let earlier =
+            serving.as_ref().and_then(|it| it.settings.get("predict")?.get("threshold")?.as_float());
+        if let Some(earlier) = earlier.filter(|earlier| *earlier != f64::from(THRESHOLD)) {
+            output::note(format_args!(
+                "warning: the serving version's threshold {earlier} is not kept, because the scores have a new scale"
+            ));
+        }
+        let settings = files::settings(limits.as_ref(), bit_depth, serving.as_ref());
+        let version = files::Version { model, settings, report: &report };
         drop(progress);
         output::note_if_unoptimised();
         if format == Format::Table {
@@ -191,7 +218,7 @@ impl TeachArgs {
                 folder,
                 newly_missed: newly_missed.map(|image| image.name.clone()).collect(),
             };
-            publication = publisher.publish(|| store.save(report.model_sha256(), &set))?;
+            publication = publisher.publish(|| Ok(store.save(report.model_sha256(), &set)?))?;
             (publication.version(), None)
         };
         Taught { name: &self.name, version: number, path, report: &report, publication: &publication }
@@ -208,11 +235,16 @@ impl TeachArgs {
                 if is_pushed {
                     sharing(&members(client).await?.members)?;
                 }
-                inputs.serving = Box::pin(Serving::find(client, &self.name, store.work())).await?;
+                inputs.serving = Box::pin(serving::find(client, &self.name, store.work())).await?;
                 if let Some(station) = &self.records {
                     let mut listed = stations::known(client).await.stations.into_iter();
                     let row = listed.find(|row| row.get("name").is_some_and(|name| name == station));
-                    inputs.station = row.and_then(|row| serde_json::from_value(row.into()).ok());
+                    let station_row = row.map(serde_json::Value::Object).unwrap_or_default();
+                    // The region is that of the model's recipe, if one has it.
+                    let mut recipes =
+                        station_row["recipe_details"].as_object().into_iter().flat_map(|all| all.values());
+                    let recipe = recipes.find(|recipe| recipe["model"] == self.name.as_str());
+                    inputs.station = Station::deserialize(recipe.unwrap_or(&station_row)).ok();
                     let source = Source::find(client).await?;
                     let recorded = Recorded { source: &source, store, name: &self.name, station };
                     Box::pin(recorded.gather(self, &mut inputs, progress)).await?;
@@ -233,6 +265,22 @@ impl TeachArgs {
         Ok(inputs)
     }
 
+    /// The version before is the serving one, or else the last one in the folder of `--to`.
+    fn plan(&self, serving: Option<&mut Serving>, examples: &mut Examples) -> Result<Plan, Failure> {
+        let earlier = match (serving.filter(|serving| serving.is_taught), &self.to) {
+            (Some(Serving { report: None, description, .. }), _) => {
+                examples
+                    .notes
+                    .push(format!("The report of {description} is missing, so its checks are not kept."));
+                None
+            }
+            (Some(serving), _) => serving.report.take(),
+            (None, Some(to)) => files::last_report(to, &self.name)?,
+            (None, None) => None,
+        };
+        self.checks.plan(earlier)
+    }
+
     fn check_counts(&self, examples: &Examples) -> Result<(), Failure> {
         let [good, bad] = [Label::Good, Label::Bad].map(|label| examples.with_label(label).len());
         let left_out = examples.left_out.iter().map(|image| format!("{} ({})", image.name, image.reason));
@@ -251,8 +299,14 @@ impl TeachArgs {
 
     /// The flags, and where one is not given the value of the version whose images teach again.
     fn flags_over(&self, earlier: Option<Framing>, station: Option<&Station>) -> Result<Framing, Failure> {
-        let unframed =
-            Framing { region: None, station_region: None, image_size: None, size: SIZE, image_check: true };
+        let unframed = Framing {
+            region: None,
+            station_region: None,
+            bit_depth: None,
+            image_size: None,
+            size: SIZE,
+            image_check: true,
+        };
         let earlier = earlier.unwrap_or(unframed);
         let station_region =
             self.station_region.or(station.map_or(earlier.station_region, |station| station.region));
@@ -270,6 +324,7 @@ impl TeachArgs {
         Ok(Framing {
             region: self.region.or(earlier_region),
             station_region,
+            bit_depth: self.bit_depth.or(earlier.bit_depth),
             // An earlier region is in the pixels of the earlier images, also if the camera has been set to others since.
             image_size: earlier.image_size.filter(|_| self.region.is_none() && earlier_region.is_some()),
             size: self.size.unwrap_or(earlier.size),

@@ -102,6 +102,7 @@ fn correction(record: &Record) -> Option<String> {
 /// Why a record has no image.
 pub(super) const fn no_image(record: &Record) -> &'static str {
     match record.no_image {
+        Some(NoImage::NotSampled) if record.image_buffered => "only in memory: a correction stores it",
         Some(NoImage::NotSampled) => "not kept: only a share of OK images is (records.ok_image_share)",
         Some(NoImage::NotSent) => "there was no image",
         Some(NoImage::DiskSlow) => "dropped: the disk was too slow",
@@ -122,6 +123,7 @@ fn details(record: &Record) -> String {
         ("station", record.station.clone()),
         ("part", record.part.clone()),
         ("recipe", record.recipe.map(|recipe| recipe.to_string())),
+        ("revision", record.recipe_revision.clone()),
         ("model", Some(format!("{}{version}", record.model))),
         ("provider", record.provider.clone()),
         ("precision", record.precision.clone()),

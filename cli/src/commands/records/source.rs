@@ -222,11 +222,3 @@ fn failure(what: &str, fault: &Fault) -> Failure {
     };
     Failure::new(exit, what, &fault.message, remedy)
 }
-
-/// What the model got of a record's image: all of it, or its station's region.
-pub(in crate::commands) fn as_inspected(image: Bytes, region: Option<[u32; 4]>) -> Result<Bytes, String> {
-    match region {
-        Some(region) => lineside_node::DecodedImage::decode(image)?.region_file(region),
-        None => Ok(image),
-    }
-}

@@ -84,8 +84,8 @@ fn is_image(body: &[u8]) -> bool {
     match body {
         [0xff, 0xd8, 0xff, ..]
         | [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..]
-        | [b'I', b'I', b'*', 0, ..]
-        | [b'M', b'M', 0, b'*', ..] => true,
+        | [b'I', b'I', b'*' | b'+', 0, ..]
+        | [b'M', b'M', 0, b'*' | b'+', ..] => true,
         // A text can begin with these letters too, but has no zero bytes, as the header's 32-bit fields do.
         [b'B', b'M', header @ ..] => header.iter().take(16).any(|byte| *byte == 0),
         _ => false,

@@ -1,6 +1,6 @@
 //! Runs a prediction, for any protocol, and reads the node's document.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use lineside_gateway_core::{
@@ -22,6 +22,7 @@ use lineside_wire::{
     summary::Prediction,
 };
 use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::Value;
 
 use super::media::{self, Media};
 use crate::rerank::DOCUMENTS_MAX;
@@ -53,6 +54,8 @@ pub(super) struct Output {
     pub(super) only_verdict: bool,
     /// The request's id and path, if an image is to be kept among the recent ones.
     pub(super) keep_as: Option<(String, String)>,
+    /// Gets the `warnings` of the document, for which the verdict alone has no room.
+    pub(super) warnings: Arc<OnceLock<Value>>,
 }
 
 impl PredictCall {
@@ -83,7 +86,7 @@ impl PredictCall {
         self,
         inference: Inference<'_>,
         mut room: Reservation,
-        Output { only_verdict, keep_as }: Output,
+        Output { only_verdict, keep_as, warnings }: Output,
     ) -> Result<TaskBody, InferenceError> {
         let Self { model, mut input, image, texts } = self;
         if let Some(body) = texts {
@@ -100,6 +103,7 @@ impl PredictCall {
             let (document, verdicts) = document::<Verdicts>(done)?;
             keep(&shared, kept, document);
             if only_verdict {
+                warnings.get_or_init(|| verdicts.warnings.clone());
                 verdicts.lines().ok_or_else(|| no_verdict(done, spec))
             } else {
                 Ok(whole(done, document))
@@ -175,6 +179,9 @@ struct Verdicts {
     /// The rows of a table, or the texts of a batch.
     #[serde(default, alias = "results")]
     rows: Vec<RowVerdict>,
+    /// Texts, unless an upstream means something else by it.
+    #[serde(default)]
+    warnings: Value,
 }
 
 #[derive(Deserialize)]

@@ -65,6 +65,8 @@ pub struct RollbackTrial {
     pub misfit: Option<String>,
     /// Its words for pass and fail, if they are others. Empty if it gives no verdict.
     pub verdicts: Option<Vec<String>>,
+    /// Which part of an image it was taught on.
+    pub framing: Option<lineside_wire::teaching::Framing>,
 }
 
 /// The counters of one member at one moment.

@@ -10,6 +10,7 @@ pub enum CommissioningAction {
     AddImage,
     GetImage,
     PutBackbone,
+    Heatmap,
 }
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -86,7 +87,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     )
     .says("Add an image to teach from", "It is kept at this gateway. The station need not exist yet.")
     .needs(Permission::Stations)
-    .with(&["ImageLabel"])
+    .with(&["ImageLabel", "ImageRecipe", "ImageRecord"])
     .takes(&[(BINARY, "Binary")])
     .gives(&[(JSON, "TeachingImage")])
     .refuses(&[503]),
@@ -99,6 +100,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     )
     .says("Get a teaching image", "As it was added.")
     .needs(Permission::Stations)
+    .with(&["ImageRecipe"])
     .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
     .refuses(&[404, 503]),
     Operation::put(
@@ -113,4 +115,19 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .takes(&[(BINARY, "Binary")])
     .gives(&[(JSON, "Stored")])
     .refuses(&[503]),
+    Operation::get(
+        Endpoint::Commissioning(CommissioningAction::Heatmap),
+        "record_heatmap",
+        "Records",
+        "getRecordHeatmap",
+        &["/v1/records/{record}/heatmap"],
+    )
+    .says(
+        "Get a record's heat map",
+        "Where the version that judged the part finds a defect. It makes no record, and also needs the right to use \
+         that model.",
+    )
+    .needs(Permission::Records)
+    .gives(&[(JSON, "RecordHeatmap")])
+    .refuses(&[404, 503]),
 ];

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode, header};
 use lineside_gateway_core::{
-    endpoints::CommissioningAction,
+    admission::auth::Permission,
+    endpoints::{self, CommissioningAction},
     errors::Rejection,
     request_context::RequestContext,
     transport::{
@@ -14,9 +15,10 @@ use lineside_gateway_core::{
         response::HttpResponse,
     },
 };
+use lineside_gateway_records::{rejection, unknown_record};
 use serde_json::json;
 
-use super::{CameraFailure, Label, backend, engineer};
+use super::{CameraFailure, Label, OfRecipe, backend, engineer};
 use crate::{services::Shard, stations::image_response};
 
 /// The backbone has 88 MB, which is more than other bodies may have.
@@ -37,6 +39,37 @@ const CAMERA_CODES: [&str; 9] = [
     "CAMERA_IN_USE",
     "CAMERA_MISSING_SOFTWARE",
 ];
+
+/// Longest id of a record.
+const RECORD_BYTES_MAX: usize = 128;
+
+/// The query of a teaching image. No character of a valid value is encoded.
+#[derive(Default)]
+struct Query {
+    label: Option<Label>,
+    recipe: u16,
+    record: Option<String>,
+}
+
+impl Query {
+    fn read(text: Option<&str>) -> Option<Self> {
+        let is_id = |id: &str| {
+            id.len() <= RECORD_BYTES_MAX
+                && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        let mut query = Self::default();
+        for pair in text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            match pair.split_once('=')? {
+                ("label", "good") => query.label = Some(Label::Good),
+                ("label", "bad") => query.label = Some(Label::Bad),
+                ("recipe", number) => query.recipe = number.parse().ok()?,
+                ("record", id) if is_id(id) => query.record = Some(id.to_owned()),
+                _ => return None,
+            }
+        }
+        Some(query)
+    }
+}
 
 /// Answers a request whose caller has the right.
 pub fn answer<'a>(
@@ -67,21 +100,35 @@ pub fn answer<'a>(
                 })
             }
             CommissioningAction::AddImage => {
-                let label = match ctx.head.uri.query() {
-                    Some("label=good") => Label::Good,
-                    Some("label=bad") => Label::Bad,
-                    _ => return Err(Rejection::bad_request("the query must be label=good or label=bad")),
+                let Some(Query { label: Some(label), recipe, record }) = Query::read(ctx.head.uri.query())
+                else {
+                    return Err(Rejection::bad_request(
+                        "the query must be label=good or label=bad, and may have recipe=NUMBER and record=ID",
+                    ));
                 };
                 let (file, _room) = ctx.body().await?;
                 let _permit = ctx.enter()?;
-                let id = backend.add_image(station, label, file).await?;
+                let id = backend.add_image(OfRecipe { station, recipe }, label, record, file).await?;
                 Ok(HttpResponse::json(StatusCode::OK, &json!({"id": id, "label": label})))
             }
+            CommissioningAction::Heatmap => {
+                let (_permit, deadline) = (ctx.enter()?, ctx.deadline(None));
+                let id = endpoints::record_of(ctx.head.uri.path()).and_then(|id| id.parse().ok());
+                let id = id.ok_or_else(|| rejection(unknown_record()))?;
+                let records = shard.record_service(ctx.caller);
+                let (record, image) = records.image(id, deadline).await.map_err(rejection)?;
+                shard.shared.auth.may(ctx.caller, Permission::Infer, Some(&record.model))?;
+                let mut response = HttpResponse::json(StatusCode::OK, &backend.heatmap(record, image).await?);
+                response.headers.extend([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))]);
+                Ok(response)
+            }
             CommissioningAction::GetImage => {
+                let Query { recipe, .. } = Query::read(ctx.head.uri.query())
+                    .ok_or_else(|| Rejection::bad_request("the query may have recipe=NUMBER"))?;
                 let _permit = ctx.enter()?;
                 let missing =
                     || Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", "this gateway has no such image");
-                backend.image(station, id).await?.map(image_response).ok_or_else(missing)
+                backend.image(OfRecipe { station, recipe }, id).await?.map(image_response).ok_or_else(missing)
             }
             CommissioningAction::PutBackbone => {
                 if compression::of_request(&ctx.head.headers)?.is_some() {

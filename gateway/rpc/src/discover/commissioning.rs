@@ -10,14 +10,57 @@ pub(super) fn schemas() -> Value {
     let objects =
         |required: &[&str], members: Value| json!({"type": "array", "items": object(required, &members)});
     let scored = objects(&["id", "score"], json!({"id": text, "score": schema("Number")}));
+    let odd = objects(&["id", "kept"], json!({"id": text, "kept": flag}));
+    let lacks = objects(
+        &["code", "message"],
+        json!({"code": text, "recipe": or_null("integer", "Whose it is."), "message": text}),
+    );
+    let changes = objects(
+        &["recipe", "key", "from", "to"],
+        json!({"recipe": or_null("integer", "Whose key it is."), "key": text, "from": {}, "to": {}}),
+    );
+    let compared = objects(
+        &["recipe", "compared", "parts"],
+        json!({
+            "recipe": count, "compared": count, "left_out": count, "skipped": count, "ok_to_nok": count, "nok_to_ok": count, "parts": list("Object"),
+        }),
+    );
+    let review = object(
+        &["running", "error", "changes", "recipes", "needs_accept", "blockers"],
+        &json!({
+            "running": or_null("object", "The comparison's step, until it has ended."),
+            "error": or_null("string", "Why it failed."),
+            "toml": text, "warnings": texts, "restarts": flag, "changes": changes, "recipes": compared, "needs_accept": flag,
+            "camera": or_null("object", "The test of a changed camera or login."),
+            "deadline": schema("Object"), "blockers": lacks,
+        }),
+    );
+    let revisions = objects(
+        &["revision", "changes", "settings"],
+        json!({
+            "revision": text, "time": or_null("string", "When it was pushed."), "author": or_null("string", "By whom."),
+            "changes": changes, "settings": or_null("object", "What restores it; null for a removal."),
+            "recipes": schema("Object"), "lacks": lacks,
+        }),
+    );
+    let history = object(&["revisions"], &json!({"revisions": revisions}));
+    let report = object(
+        &["taught", "threshold"],
+        &json!({
+            "taught": or_null("object", "As in teaching.get."), "threshold": or_null("number", "That of its model.toml."),
+        }),
+    );
     json!({
+        "StationReview": review,
+        "StationHistory": history,
+        "TeachingReport": report,
         "Edges": {"type": "array", "items": count, "description": "Left, top, right and bottom, in pixels."},
         "ImageIds": texts,
         "NewLabel": {"enum": ["good", "bad", null]},
         "StationSettings": object(&["settings", "revision", "has_password", "has_certificate"], &json!({
             "settings": or_null("object", "The keys of its table; null if no such station was pushed."),
             "revision": or_null("string", "The revision that has the table."),
-            "has_password": flag, "has_certificate": flag,
+            "has_password": flag, "has_certificate": flag, "line": schema("Object"), "kept": schema("Object"),
         })),
         "StationRevision": object(&["toml", "revision", "warnings"], &json!({
             "toml": text, "revision": or_null("string", "The new revision; null for a check."), "warnings": texts,
@@ -29,13 +72,15 @@ pub(super) fn schemas() -> Value {
         "Teaching": object(&["images", "running", "error", "taught"], &json!({
             "images": objects(&["id", "label"], json!({"id": text, "label": {"enum": ["good", "bad"]}})),
             "running": {"type": ["object", "null"], "description": "What this gateway teaches now, for any station.",
-                "properties": {"station": text, "step": text, "done": count, "total": count}},
+                "properties": {"station": text, "recipe": count, "step": text, "done": count, "total": count}},
             "error": or_null("string", "Why the last run for this station failed."),
             "taught": {"type": ["object", "null"], "description": "The last result.", "properties": {
-                "model": text, "region": or_null("array", "The station's region."), "good": scored, "bad": scored,
+                "id": text, "model": text, "region": or_null("array", "The station's region."), "good": scored, "bad": scored,
                 "patch_pixels": list("Number"), "part_ms": schema("Number"), "near_duplicates": count, "notes": texts,
+                "checks": texts, "fixed_position": flag, "odd": odd,
+                "changes": or_null("object", "How it differs from the serving version, as in report.json."),
             }},
-            "backbone_url": text,
+            "backbone_url": text, "interrupted": flag, "records": schema("Object"), "unassigned": count,
         })),
         "Published": object(&["model", "version"], &json!({"model": schema("ModelName"), "version": schema("ModelVersion")})),
     })

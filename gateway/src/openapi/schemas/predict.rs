@@ -103,6 +103,8 @@ fn prediction() -> Value {
                     "score": {"type": "number"},
                     "threshold": {"type": "number"},
                     "anomalous": {"type": "boolean"},
+                    "checks": checks("The checks of a taught model, the worst first."),
+                    "failed_checks": checks("Those whose score is above the model's threshold."),
                 },
             },
             "heatmap": {
@@ -124,6 +126,7 @@ fn prediction() -> Value {
             "truncated": flag("The list of boxes was cut, or only the start of the text was read."),
             "verdict": verdict(),
             "image_check": image_check(),
+            "warnings": {"type": "array", "items": text("How the model's image may differ from the file, and what to do.")},
         },
         "examples": [{
             "model_name": "surface",
@@ -200,6 +203,18 @@ fn index() -> Value {
 
 fn score() -> Value {
     json!({"type": "number", "description": "The confidence score."})
+}
+
+fn checks(description: &str) -> Value {
+    json!({
+        "type": "array",
+        "description": description,
+        "items": {
+            "type": "object",
+            "required": ["label", "score"],
+            "properties": {"label": text("surface, colour or presence."), "score": {"type": "number"}},
+        },
+    })
 }
 
 fn image_check() -> Value {

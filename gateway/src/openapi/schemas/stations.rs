@@ -43,6 +43,17 @@ pub(super) fn schemas() -> Value {
         "required": ["id", "label"],
         "properties": {"id": text("The file's SHA-256."), "label": {"type": "string", "enum": ["good", "bad"]}},
     });
+    all["RecordHeatmap"] = json!({
+        "type": "object",
+        "required": ["width", "height", "png"],
+        "properties": {
+            "width": {"type": "integer"},
+            "height": {"type": "integer"},
+            "png": text("A gray image in base64, in which brighter is more unusual."),
+            "region": {"type": ["array", "null"], "items": {"type": "integer"}, "description": "What it covers of the image; null is all."},
+            "version": text("The version that made it."),
+        },
+    });
     all["Stored"] = json!({"type": "object", "description": "Empty."});
     all
 }

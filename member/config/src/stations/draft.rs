@@ -23,7 +23,7 @@ const FIRST_KEYS: [&str; 5] = ["name", "member", "standby", "model", "kind"];
 const FILE_PREFIX: &str = "camera-";
 
 /// Longest text of one station: 64 recipes and 64 features with the longest names.
-const TEXT_BYTES_MAX: usize = 32 << 10;
+const TEXT_BYTES_MAX: usize = 48 << 10;
 
 /// The keys of a `[[stations]]` table.
 pub type Keys = Map<String, Value>;
@@ -48,14 +48,19 @@ pub struct Draft {
 
 /// The table of a station that was pushed, and the revision that has it.
 pub fn pushed<'a>(revisions: &'a [SettingsRevision], name: &str) -> Option<(&'a SettingsRevision, Keys)> {
-    let key = format!("stations.{name}");
-    let (revision, table) = revisions.iter().rev().find_map(|revision| {
-        let mut entries = entries(&revision.text);
-        // `stations = []` removes all.
-        entries.remove(&key).or_else(|| entries.remove("stations")).map(|table| (revision, table))
-    })?;
-    let Ok(Value::Object(keys)) = serde_json::to_value(table) else { return None };
-    (!keys.contains_key(REMOVE)).then_some((revision, keys))
+    let (revision, keys) =
+        revisions.iter().rev().find_map(|revision| Some((revision, table(revision, name)?)))?;
+    Some((revision, keys?))
+}
+
+/// What a revision says of a station: nothing, that it is removed, or its table.
+#[expect(clippy::option_option, reason = "these are the three cases")]
+pub(super) fn table(revision: &SettingsRevision, name: &str) -> Option<Option<Keys>> {
+    let mut entries = entries(&revision.text);
+    // `stations = []` removes all.
+    let table = entries.remove(&format!("stations.{name}")).or_else(|| entries.remove("stations"))?;
+    let Ok(Value::Object(keys)) = serde_json::to_value(table) else { return Some(None) };
+    Some((!keys.contains_key(REMOVE)).then_some(keys))
 }
 
 /// The files of a pushed table's password and certificate.
@@ -166,7 +171,10 @@ impl Draft {
 }
 
 /// Writes the keys in their order, the name first and the trigger last.
-fn write(keys: &Keys) -> Result<String, String> {
+///
+/// # Errors
+/// A key or a value is none of TOML, or they are too long.
+pub fn write(keys: &Keys) -> Result<String, String> {
     let own = Vec::from_iter(keys.iter().filter(|(key, value)| *key != TRIGGER || !value.is_object()));
     let trigger = keys
         .get(TRIGGER)

@@ -8,7 +8,7 @@ use lineside_station::StationConfig;
 use crate::{Config, tables::Table};
 
 /// The keys of a station that differ between its members, or change no result. Paths of files are left out, too.
-const IGNORED: [&str; 3] = ["member", "standby", "record"];
+const IGNORED: [&str; 5] = ["member", "standby", "record", "ok_images_kept", "recipe_name"];
 
 /// How a station judges, apart from the contents of its models.
 #[derive(Debug, PartialEq, Eq)]

@@ -61,7 +61,8 @@ fn every_kind_of_trigger_is_shown_as_it_is_read() {
 fn recipes_and_a_genicam_camera_are_shown_and_pushed_as_they_are_read() {
     let text = STATION.replace("model = 'part'", "camera = 'genicam://Basler-7'")
         + "camera_exposure = '500us'\ncamera_gain = 3\ncamera_region = [8, 4, 640, 480]\n\
-           camera_features = ['Gamma=0.8', 'ReverseX=true']\n[stations.recipes]\n1 = 'caps'\n20 = 'lids'";
+           camera_features = ['Gamma=0.8', 'ReverseX=true']\n[stations.recipes]\n1 = 'caps'\n\
+           20 = { model = 'lids', name = 'Lids', version = 3, region = [0, 0, 9, 9], threshold = 0.4 }";
     let loaded = read(&text).unwrap();
     assert_eq!(loaded.config.stations[0].models(), ["caps", "lids"]);
     assert_eq!(read(&show_text(&loaded, Style::Plain)).unwrap().config.stations, loaded.config.stations);

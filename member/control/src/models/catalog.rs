@@ -61,6 +61,8 @@ pub(crate) struct Situation {
     pub requests: Vec<Request>,
     /// The pipelines that serve here.
     pub(crate) pipelines: Vec<SharedPipeline>,
+    /// The versions that recipes of stations pin.
+    pub(crate) station_pins: Vec<(ModelName, ModelVersion)>,
     pub server: Arc<PieceServer>,
     /// Whether no member has been missing for long.
     pub is_settled: bool,
@@ -188,6 +190,7 @@ impl Catalog {
             node: *own,
             copies,
             pipelines,
+            station_pins: &[],
             idle,
             known,
             desired: &self.records.desired,
@@ -236,7 +239,8 @@ impl Catalog {
         let serving = files.iter().filter(|files| !files.is_copy).map(|files| key(files)).collect();
         self.known.look_for_deleted(&serving, &self.records.desired);
         let pipelines = self.announced_pipelines(&copies, situation.pipelines);
-        let mut plan = plan(self.own(&copies, &pipelines, &idle, is_settled), &members);
+        let own = self.own(&copies, &pipelines, &idle, is_settled);
+        let mut plan = plan(Own { station_pins: &situation.station_pins, ..own }, &members);
         // Before anything is deleted or confirmed.
         let unsaved = self.save().err().map(|error| {
             replies.iter_mut().for_each(|reply| reply.fail_unsaved(&error));
@@ -516,7 +520,7 @@ impl Catalog {
         ClusterModels {
             copies: copies.collect(),
             withheld: self.withheld(&self.versions, late),
-            outdated_pins: Vec::new(),
+            ..ClusterModels::default()
         }
     }
 

@@ -86,6 +86,7 @@ impl ModelSharing {
                 files: node.version_files(),
                 models: node.models(),
                 pipelines: node.pipelines(),
+                station_pins: node.station_pins().into_iter().map(|id| (id.name, id.version)).collect(),
                 versions: node.repository_versions(),
                 usage: (node.usage(), node.load().slots),
                 now: Instant::now(),
@@ -114,7 +115,7 @@ impl ModelSharing {
             asked.extend(decision.waiting);
             server.publish(decision.sources, decision.desired);
             decision.shared.desired.into_iter().for_each(|digest| sync.contains(digest));
-            node.set_cluster_models(decision.cluster);
+            node.set_cluster_models(&decision.cluster);
             fetches.follow(decision.fetch, &roster);
             fetches.tell_partial(&mut decision.shared);
             problem.store(decision.problem.or(fetches.problem()).map(Arc::new));

@@ -1,7 +1,9 @@
-//! Rejects a change of a model that would leave a member of a station with a standby without it.
+//! Rejects a change of a model that would leave a member of a pair without it, or does not fit a station's region.
 
 use lineside_distribution::{DesiredState, ListedMember, Machine, PartialCopy, place};
-use lineside_wire::{Fault, FaultCode, ModelCopy, ModelName, ModelVersion, NodeId, VersionState};
+use lineside_wire::{
+    Fault, FaultCode, ModelCopy, ModelName, ModelVersion, NodeId, VersionState, teaching::Framing,
+};
 
 /// A member that must serve a model itself.
 #[derive(Clone, Debug)]
@@ -9,6 +11,21 @@ pub struct Need {
     pub station: String,
     pub member: String,
     pub node: NodeId,
+}
+
+/// A recipe that follows the newest version of a model.
+#[derive(Clone, Debug)]
+pub struct Follower {
+    /// As a message names it.
+    pub name: String,
+    pub region: Option<[u32; 4]>,
+}
+
+/// Which of them a version with this framing would break, and why. Pure.
+pub(super) fn broken_follower(followers: &[Follower], framing: Option<Framing>) -> Option<String> {
+    followers.iter().find_map(|Follower { name, region }| {
+        Some(format!("it would break {name}, whose region it does not fit: it {}", framing?.misfit(*region)?))
+    })
 }
 
 /// Checks the placement of a pushed version whose files have all arrived. Reads the disk.

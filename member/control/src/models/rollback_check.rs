@@ -34,6 +34,7 @@ impl RollbackPlan {
                 unusable: target.lost_since(&serving).map(|lost| format!("lacks the task {lost}")),
                 misfit: target.misfit().map(str::to_owned),
                 verdicts: target.verdicts_since(&serving),
+                framing: target.framing(),
             },
             Err(reason) => RollbackTrial {
                 unusable: Some(format!("does not load: {reason}")),

@@ -27,7 +27,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{needs::Need, rollback_check::RollbackPlan};
+use super::{
+    needs::{Follower, Need, broken_follower},
+    rollback_check::RollbackPlan,
+};
 
 /// Requests of people that wait: each takes milliseconds.
 const REQUESTS_MAX: usize = 16;
@@ -246,18 +249,20 @@ impl PieceServer {
                     decode_part(&call.params).map(|params| self.desired.load().page(&params)),
                 );
             }
-            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call, Vec::new()))),
+            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call, Vec::new(), Vec::new()))),
         }
         Served::Done
     }
 
-    /// Serves a call that takes a while. A push, a removal or a rollback is rejected unless it meets the `needs`.
-    pub async fn serve_later(self: Arc<Self>, call: Incoming, needs: Vec<Need>) {
+    /// Serves a call that takes a while. A push, a removal or a rollback is rejected unless it meets the `needs`,
+    /// and a push that is not forced unless it fits the `followers`.
+    pub async fn serve_later(self: Arc<Self>, call: Incoming, needs: Vec<Need>, followers: Vec<Follower>) {
         let Incoming { method, params, payload, peer, reply, .. } = call;
         let by = format!("{} {} ({})", peer.role, peer.name, peer.node);
         match method.as_str() {
             method::MODELS_OFFER => {
-                let offer = async { self.offer(decode_part(&params)?, &payload, by, &needs).await };
+                let offer =
+                    async { self.offer(decode_part(&params)?, &payload, by, &needs, &followers).await };
                 respond(reply, offer.await);
             }
             method::MODELS_REMOVE => {
@@ -317,6 +322,7 @@ impl PieceServer {
         payload: &[u8],
         by: String,
         needs: &[Need],
+        followers: &[Follower],
     ) -> Result<OfferResult, Fault> {
         let manifest = ModelManifest::from_payload(payload)?;
         loop {
@@ -329,7 +335,9 @@ impl PieceServer {
             };
             match self.ask(request).await? {
                 Offered::Result(result) => return Ok(result),
-                Offered::Unvalidated(offered, before) => self.validate(&offered.partial, before).await?,
+                Offered::Unvalidated(offered, before) => {
+                    self.validate(&offered.partial, before, followers).await?;
+                }
             }
             params.validate = false;
         }
@@ -339,6 +347,7 @@ impl PieceServer {
         &self,
         partial: &PartialCopy,
         before: Option<(ModelVersion, Capabilities)>,
+        followers: &[Follower],
     ) -> Result<(), Fault> {
         let name = &partial.copy.name;
         let loaded = self
@@ -346,7 +355,11 @@ impl PieceServer {
             .validate(partial.repository().to_owned(), name.clone(), partial.copy.version, false)
             .await?;
         let misfit = loaded.as_ref().ok().and_then(Capabilities::misfit).map(str::to_owned);
+        // An older version than the one that serves reaches no follower.
+        let framing = loaded.as_ref().ok().and_then(Capabilities::framing).filter(|_| before.is_some());
+        let broken = broken_follower(followers, framing);
         let why = match (loaded, before) {
+            _ if broken.is_some() => broken.clone().unwrap_or_default(),
             _ if misfit.is_some() => misfit.clone().unwrap_or_default(),
             (Err(reason), _) => format!("it does not load: {reason}"),
             (Ok(new), Some((version, old))) => {
@@ -358,7 +371,9 @@ impl PieceServer {
         };
         // Its number is free for the next push.
         self.offered().remove(&partial.copy.manifest);
-        let remedy = if misfit.is_some() {
+        let remedy = if broken.is_some() {
+            "Change region and model together in the web UI, or set the station's `version` first"
+        } else if misfit.is_some() {
             "Pin the serving version in that pipeline first (docs/reference/pipelines.md#changing-a-label)"
         } else if partial.manifest.document().has_graph() {
             "Push its whole folder, or a directory with a model.toml that fits it"

@@ -15,6 +15,12 @@ use tokio::time::sleep;
 /// Interval at which the lease is renewed. Members drop it after 30 s.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
+/// The keys of a station that 0.4.0 lacks.
+const NEW_STATION_KEYS: [&str; 5] = ["standby", "version", "threshold", "recipe_name", "ok_images_kept"];
+
+/// What 0.4.0 says of a recipe that is a table, and of the recipe 0.
+const EARLIER_RECIPES: [&str; 2] = ["1 to 65535, to models,", "numbers other than 0"];
+
 /// Why a member has not stored a push.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -133,9 +139,19 @@ impl<'a> SettingsPush<'a> {
         let mut result: SettingsResult =
             self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await?;
         // It would blame settings that are valid.
-        if result.mistakes.iter().any(|mistake| mistake.contains("unknown key stations.standby:")) {
+        let is_unknown = |key: &&str| {
+            let words = format!("unknown key stations.{key}");
+            let ends = |rest: &str| rest.starts_with([':', ' ']);
+            result
+                .mistakes
+                .iter()
+                .any(|mistake| mistake.split_once(&words).is_some_and(|(_, rest)| ends(rest)))
+        };
+        let is_of_recipes = |mistake: &String| EARLIER_RECIPES.iter().any(|words| mistake.contains(*words));
+        let recipes = result.mistakes.iter().any(is_of_recipes).then_some("recipes");
+        if let Some(key) = NEW_STATION_KEYS.into_iter().find(is_unknown).or(recipes) {
             result.mistakes =
-                vec!["runs an earlier release, which cannot take `standby`: upgrade it first".to_owned()];
+                vec![format!("runs an earlier release, which cannot take `{key}`: upgrade it first")];
         }
         Ok(result)
     }

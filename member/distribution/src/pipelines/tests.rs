@@ -45,6 +45,7 @@ impl Cluster {
         let members: Vec<_> = self.0.iter().map(listed).collect();
         let SharedModels { copies, labels, pipelines, idle, memory_bytes, .. } = &self.0[name];
         let own = Own {
+            station_pins: &[],
             node: node_id(name),
             copies,
             pipelines,

@@ -12,4 +12,4 @@ pub mod routing_policy;
 pub mod settings;
 pub mod setup;
 mod tokenize;
-pub(crate) mod upload;
+pub mod upload;

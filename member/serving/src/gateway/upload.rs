@@ -23,8 +23,8 @@ use lineside_node::{received_path, received_steps};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use tokio::time::timeout;
 
-/// Below the data directory: files that are not whole yet.
-const UPLOADS_DIRECTORY: &str = "run/uploads";
+/// Below the data directory: files that are not whole yet. It is emptied at each start.
+pub const UPLOADS_DIRECTORY: &str = "run/uploads";
 
 /// Bytes that are written at a time.
 const WRITTEN_AT_ONCE: usize = 1 << 20;
@@ -45,7 +45,7 @@ const ATTACHED_NAME_BYTES_MAX: usize = 64;
 const PIPELINE: &str = "version/model.toml";
 
 /// A file on its way. It is deleted when this is dropped.
-pub(crate) struct Upload {
+pub struct Upload {
     name: ModelName,
     version: Option<ModelVersion>,
     /// Who sends it.
@@ -94,7 +94,7 @@ impl Upload {
     ///
     /// # Errors
     /// There is none, or the disk takes nothing.
-    pub(crate) async fn begin(
+    pub async fn begin(
         data_dir: &Path,
         (name, version, by): (ModelName, Option<ModelVersion>, String),
         cluster_state: Arc<ClusterState>,

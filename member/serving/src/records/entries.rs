@@ -7,6 +7,13 @@ use lineside_gateway::observe::Prediction;
 use lineside_records::{Durations, Failure, NewRecord};
 use lineside_station::Inspection;
 use lineside_wire::summary;
+use serde::Deserialize;
+
+/// The share of the threshold from which an anomaly score is near it.
+const NEAR_THRESHOLD: f64 = 0.9;
+
+/// Largest prediction that is searched for such a score. The station's task does that, and must not be held up.
+const ANOMALY_BYTES_MAX: usize = 4 << 10;
 
 pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewRecord {
     let total_ms = millis(prediction.duration);
@@ -15,6 +22,7 @@ pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewReco
         station: None,
         part: prediction.part.map(str::to_owned),
         recipe: None,
+        recipe_revision: None,
         model: prediction.model.to_string(),
         version: prediction.version.map(|version| version.to_string()),
         verdict: prediction.verdict,
@@ -28,15 +36,18 @@ pub(super) fn of_prediction(prediction: &Prediction<'_>, now_ms: u64) -> NewReco
         durations: Durations { total_ms, inference_ms: None, image_wait_ms: None },
         request_id: prediction.request_id.map(str::to_owned),
         image: prediction.image.cloned(),
+        images_kept: 0,
+        is_near_threshold: false,
     }
 }
 
-pub(super) fn of_inspection(inspection: &Inspection) -> NewRecord {
+pub(super) fn of_inspection(inspection: &Inspection, images_kept: u32) -> NewRecord {
     NewRecord {
         time_ms: inspection.time_ms,
         station: Some(inspection.station.clone()),
         part: inspection.part.clone(),
         recipe: inspection.recipe,
+        recipe_revision: inspection.recipe_revision.clone(),
         model: inspection.model.clone(),
         version: inspection.model_version.clone(),
         verdict: inspection.result.verdict(),
@@ -52,7 +63,24 @@ pub(super) fn of_inspection(inspection: &Inspection) -> NewRecord {
         },
         request_id: None,
         image: inspection.image.as_ref().map(|image| image.bytes.clone()),
+        images_kept: images_kept as usize,
+        is_near_threshold: inspection.prediction.as_ref().is_some_and(|it| is_near_threshold(&it.json)),
     }
+}
+
+fn is_near_threshold(prediction: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Scored {
+        anomaly: Anomaly,
+    }
+    #[derive(Deserialize)]
+    struct Anomaly {
+        score: f64,
+        threshold: f64,
+    }
+
+    let is_near = |Scored { anomaly }: Scored| anomaly.score >= anomaly.threshold * NEAR_THRESHOLD;
+    prediction.len() <= ANOMALY_BYTES_MAX && serde_json::from_slice(prediction).is_ok_and(is_near)
 }
 
 fn millis(duration: Duration) -> f64 {

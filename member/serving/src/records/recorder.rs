@@ -182,7 +182,7 @@ impl Recorder {
     /// Records a station's result, if its own table or its model asks for that.
     pub(crate) fn inspected(&self, station: &StationConfig, inspection: &Inspection) {
         if station.record || self.settings.load().includes(&inspection.model) {
-            self.submit(entries::of_inspection(inspection));
+            self.submit(entries::of_inspection(inspection, station.ok_images_kept));
         }
     }
 

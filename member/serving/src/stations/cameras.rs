@@ -43,7 +43,7 @@ const TEST_DIRECTORY: &str = "run/camera-tests";
 /// The params of `stations.camera`.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
+pub enum Order {
     /// The payload of the response is JSON.
     List,
     /// That payload is an image. `secrets` stand in for the password and the certificate that the table `text` names.
@@ -54,8 +54,8 @@ pub(crate) enum Order {
 
 /// Its result.
 #[derive(Default, Deserialize, Serialize)]
-pub(crate) struct Response {
-    pub(crate) failure: Option<CameraFailure>,
+pub struct Response {
+    pub failure: Option<CameraFailure>,
 }
 
 /// The cameras that are open for tests, by station.
@@ -102,7 +102,7 @@ pub(crate) fn clean(data_dir: &Path) {
 }
 
 impl Directory {
-    pub(crate) async fn carry_out(&self, order: Order) -> Result<(Response, Bytes), Fault> {
+    pub async fn carry_out(&self, order: Order) -> Result<(Response, Bytes), Fault> {
         let config = self.config();
         let bytes = match order {
             Order::List => list().await.to_string().into(),

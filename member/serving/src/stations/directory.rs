@@ -64,10 +64,10 @@ const RESULT_GRACE: Duration = Duration::from_millis(500);
 type Row = Map<String, Value>;
 
 pub struct Directory {
-    pub(crate) local: Arc<LocalMember>,
-    pub(crate) cluster_state: Arc<ClusterState>,
+    pub local: Arc<LocalMember>,
+    pub cluster_state: Arc<ClusterState>,
     pub(super) settings: watch::Receiver<Arc<Config>>,
-    pub(crate) mesh: Mesh,
+    pub mesh: Mesh,
     pub(super) cameras: Cameras,
     pub(super) node: Option<Arc<NodeService>>,
     /// The stations here that have a standby, by name.
@@ -80,6 +80,8 @@ pub(super) struct LocalStation {
     pub(super) handle: StationHandle,
     pub(super) images: ImageWatch,
     pub(super) tally: Arc<Tally>,
+    /// Why it does not run with its latest settings yet.
+    pub(super) awaited: Option<String>,
     pub(super) model_problems: Vec<String>,
     pub(super) model_warnings: Vec<String>,
     pub(super) has_image_check: Option<bool>,
@@ -124,6 +126,7 @@ impl LocalStation {
     fn status(&self) -> Status {
         let mut status = self.handle.status();
         status.problems.extend(self.images.problem());
+        status.problems.extend(self.awaited.clone());
         status.problems.extend(self.model_problems.iter().cloned());
         status.warnings.extend(self.model_warnings.iter().cloned());
         status.image_check = self.has_image_check;
@@ -223,7 +226,7 @@ impl Directory {
         self.destination(member).is_ok_and(|to| to.node == self.local.state().node)
     }
 
-    pub(crate) fn config(&self) -> Arc<Config> {
+    pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.settings.borrow())
     }
 
@@ -263,9 +266,11 @@ impl Directory {
         let roster = self.cluster_state.roster();
         let describe = |station: &LocalStation| {
             let status = self.status(station);
-            let model = status.last.as_ref().map_or(&status.model, |last| &last.model);
+            let config = station.handle.config();
+            let last = status.last.as_ref().and_then(|last| config.recipe(last.recipe));
+            let recipe = last.or_else(|| config.all_recipes().into_values().next()).unwrap_or_default();
             let mut fields = json!(status);
-            fields["image_limits"] = json!(problems::image_limits(model, roster.models()));
+            fields["image_limits"] = json!(problems::image_limits(&recipe, roster.models()));
             fields["image_report"] = json!(station.handle.last_image_report());
             if let Some(pair) = self.pairs().get(&status.name) {
                 pair.describe(&mut fields);
@@ -339,8 +344,8 @@ impl Directory {
                 }
                 Ok(_) => problems::not_configured(station),
             };
-            let StationConfig { name, member, recipes, region, trigger, .. } = station;
-            let mut fields = json!({"name": name, "member": member, "model": station.first_model(), "recipes": recipes, "region": region, "trigger": trigger.kind(), "problems": [problem]});
+            let StationConfig { name, member, region, trigger, .. } = station;
+            let mut fields = json!({"name": name, "member": member, "model": station.first_model(), "recipes": station.recipe_models(), "recipe_details": station.recipe_details(), "region": region, "trigger": trigger.kind(), "problems": [problem]});
             if let Some(standby) = &station.standby {
                 fields["standby"] =
                     json!({"member": standby, "ready": false, "reason": "it does not respond"});

@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_gateway::GatewayRpc;
-use lineside_station::{Station, StationConfig};
+use lineside_station::{Recipe, Station, StationConfig};
 use lineside_wire::{MemberRow, Standing};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -46,8 +47,8 @@ pub struct Driver {
     pub recorder: Option<Arc<Recorder>>,
 }
 
-/// By name, each with the settings that it was started with.
-type Running = BTreeMap<String, (StationConfig, Station)>;
+/// By name, each with the settings that it runs with.
+type Running = BTreeMap<String, (StationConfig, Station, Arc<StationObserver>)>;
 
 /// What the other members' lists of stations show.
 #[derive(Default)]
@@ -124,7 +125,7 @@ impl Driver {
         self.directory.config().stations.iter().filter_map(own_side).collect()
     }
 
-    /// Leaves alone the stations whose settings are the same.
+    /// Leaves alone the stations whose settings are the same, and restarts only those that cannot switch to theirs.
     async fn reconcile(&self, running: &mut Running, wanted: &[StationConfig]) {
         let (Some(gateway), Some(own_node_gateway), Some(recorder)) =
             (&self.gateway, &self.own_node_gateway, &self.recorder)
@@ -132,11 +133,12 @@ impl Driver {
             return;
         };
         // All of them first: a new station may take over a port or a camera.
-        let outdated = running.extract_if(.., |_, (config, _)| !wanted.contains(config));
+        let outdated =
+            running.extract_if(.., |_, (config, ..)| !wanted.iter().any(|next| config.can_switch_to(next)));
         let settings = self.directory.config();
         let next = &*settings;
         let stops: Vec<_> = outdated
-            .map(|(name, (config, station))| async move {
+            .map(|(name, (config, station, _))| async move {
                 let is_kept = next
                     .stations
                     .iter()
@@ -154,39 +156,70 @@ impl Driver {
         join_all(stops).await;
         self.directory.keep_pairs(wanted);
         for config in wanted {
-            if running.contains_key(&config.name) {
+            if let Some((current, station, observer)) = running.get_mut(&config.name) {
+                let is_changed = *current != *config;
+                let awaited = is_changed.then(|| self.awaited(current, config)).flatten();
+                if is_changed && awaited.is_none() {
+                    recorder.apply().await;
+                    observer.tally.follow(config);
+                    observer.config.store(Arc::new(config.clone()));
+                    station.switch_to(config.clone());
+                    current.clone_from(config);
+                    // At once: until then, a standby with the old settings could take over.
+                    self.directory.heartbeat_here(&config.name, None);
+                    tracing::info!(station = config.name, "a station switched to new settings");
+                }
+                if let Some(local) = self.directory.stations().get_mut(&config.name) {
+                    local.awaited = awaited;
+                }
                 continue;
             }
             let inspector = GatewayInspector {
                 gateway: GatewayRpc::clone(if config.standby.is_some() { own_node_gateway } else { gateway }),
                 cluster_state: Arc::clone(&self.directory.cluster_state),
-                config: Arc::new(config.clone()),
             };
             let quality = gateway.shared().metrics.quality.station(&config.name, &config.models());
             let tally = Arc::new(Tally::new(quality));
             // Its first part must find the store open.
             recorder.apply().await;
-            let observer = StationObserver {
-                config: config.clone(),
+            let observer = Arc::new(StationObserver {
+                config: ArcSwap::from_pointee(config.clone()),
                 tally: Arc::clone(&tally),
                 recorder: Arc::clone(recorder),
-            };
+            });
             self.directory.cameras.release(config).await;
-            let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
+            let station = Station::start(config.clone(), Arc::new(inspector), observer.clone());
             self.directory.add_pair(station.handle(), Arc::clone(&tally));
             let local = LocalStation {
                 handle: station.handle(),
                 images: ImageWatch::start(station.handle()),
                 tally,
+                awaited: None,
                 model_problems: Vec::new(),
                 model_warnings: Vec::new(),
                 has_image_check: None,
                 missed_defects_unknown: false,
             };
             self.directory.stations().insert(config.name.clone(), local);
-            running.insert(config.name.clone(), (config.clone(), station));
+            running.insert(config.name.clone(), (config.clone(), station, observer));
             tracing::info!(station = config.name, model = config.models().join(", "), "a station started");
         }
+    }
+
+    /// Why a station cannot switch to its next settings yet.
+    fn awaited(&self, current: &StationConfig, next: &StationConfig) -> Option<String> {
+        let (settings, roster, before) =
+            (self.directory.config(), self.directory.cluster_state.roster(), current.all_recipes());
+        let serves = |recipe: &Recipe| {
+            // A pair runs its parts on the member's own node, unless a route stands in.
+            let is_here = || self.directory.fingerprint(&recipe.model, recipe.version).is_ok();
+            settings.serves(recipe, roster.models())
+                && (next.standby.is_none() || settings.serves(recipe, &[]) || is_here())
+        };
+        let mut recipes = next.all_recipes().into_values();
+        let missing =
+            recipes.find(|recipe| !before.values().any(|old| old.has_model_of(recipe)) && !serves(recipe))?;
+        Some(format!("it goes on with its earlier settings, since {}", problems::unserved(&missing)))
     }
 
     fn report(&self, Survey { missing, overlaps }: &Survey) {
@@ -197,14 +230,13 @@ impl Driver {
             let found = match (directory.stations().get_mut(&station.name), place_any(station, roster.rows()))
             {
                 (Some(local), _) => {
-                    let problem = |name| {
-                        let has_route = gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
-                        problems::of_model(station, name, roster.models(), has_route)
-                    };
-                    local.model_problems = station.models().into_iter().filter_map(problem).collect();
-                    local.model_warnings = problems::changed_regions(station, roster.models());
-                    local.has_image_check = problems::has_image_check(station, roster.models());
-                    local.missed_defects_unknown = problems::missed_defects_unknown(station, roster.models());
+                    let (running, models) = (local.handle.config(), roster.models());
+                    let has_route =
+                        |name: &str| gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(name));
+                    local.model_problems = problems::of_models(&running, models, has_route);
+                    local.model_warnings = problems::changed_regions(&running, models);
+                    local.has_image_check = problems::has_image_check(&running, models);
+                    local.missed_defects_unknown = problems::missed_defects_unknown(&running, models);
                     let status = directory.status(local);
                     diagnostics
                         .extend(status.warnings.iter().map(|warning| problems::warning(station, warning)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lineside_gateway::worker_pool;
 use lineside_node::DecodedImage;
-use lineside_station::{Counts, StationHandle};
+use lineside_station::{Counts, StationConfig, StationHandle};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -38,20 +38,20 @@ impl ImageWatch {
 }
 
 async fn run(station: StationHandle, found: watch::Sender<Option<String>>) {
-    let region = station.config().region;
     let (mut verdicts, mut checked, mut due) = (0, None, Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
+        let regions = regions(&station.config());
         let Counts { ok, nok, .. } = station.status().counts;
         let has_verdict = std::mem::replace(&mut verdicts, ok + nok) != ok + nok;
         let image = station.latest_image().filter(|(number, _)| checked != Some(*number));
         let problem = match (station.image_size(), image) {
             // Such a camera may send nothing before a part, and its files are written here.
-            (Some(size), _) => region_problem(size, region),
+            (Some(size), _) => region_problem(size, &regions),
             _ if has_verdict => None,
             (None, Some((number, frame))) if due <= Instant::now() => {
                 checked = Some(number);
-                worker_pool::run(usize::MAX, move || file_problem(frame.bytes, region)).await
+                worker_pool::run(usize::MAX, move || file_problem(frame.bytes, &regions)).await
             }
             (None, _) => continue,
         };
@@ -62,15 +62,21 @@ async fn run(station: StationHandle, found: watch::Sender<Option<String>>) {
     }
 }
 
-fn file_problem(file: Bytes, region: Option<[u32; 4]>) -> Option<String> {
+/// Those of its recipes, or its own while it has no model.
+fn regions(station: &StationConfig) -> Vec<[u32; 4]> {
+    let own = station.region.filter(|_| !station.has_model());
+    station.all_recipes().into_values().filter_map(|recipe| recipe.region).chain(own).collect()
+}
+
+fn file_problem(file: Bytes, regions: &[[u32; 4]]) -> Option<String> {
     match DecodedImage::decode(file) {
-        Ok(image) => region_problem(image.size(), region),
+        Ok(image) => region_problem(image.size(), regions),
         Err(why) => Some(format!("its camera's image cannot be decoded ({why}): check the camera's format")),
     }
 }
 
-fn region_problem([width, height]: [u32; 2], region: Option<[u32; 4]>) -> Option<String> {
-    let region = region.filter(|&[_, _, right, bottom]| width < right || height < bottom)?;
+fn region_problem([width, height]: [u32; 2], regions: &[[u32; 4]]) -> Option<String> {
+    let region = regions.iter().find(|&&[_, _, right, bottom]| width < right || height < bottom)?;
     Some(format!(
         "its region {region:?} is not inside the camera's image of {width} x {height} pixels: correct `region`, or \
          the camera's resolution"
@@ -85,7 +91,7 @@ mod tests {
     fn region_may_reach_the_edge_but_not_cross_it() {
         let regions = [None, Some([1, 1, 64, 48]), Some([1, 1, 65, 48]), Some([1, 1, 64, 49])];
         assert_eq!(
-            regions.map(|region| region_problem([64, 48], region).is_some()),
+            regions.map(|region| region_problem([64, 48], region.as_slice()).is_some()),
             [false, false, true, true]
         );
     }

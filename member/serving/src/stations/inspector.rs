@@ -4,40 +4,46 @@ use std::sync::Arc;
 
 use lineside_gateway::{GatewayRpc, worker_pool};
 use lineside_member_control::cluster::state::ClusterState;
-use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse, StationConfig};
-use lineside_wire::{Fault, FaultCode, image_check};
+use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse};
+use lineside_wire::{Fault, FaultCode, Parameters, image_check};
 
-use super::{problems, region};
+use super::{problems, region, threshold};
 
 #[derive(Clone)]
 pub(super) struct GatewayInspector {
     pub(super) gateway: GatewayRpc,
     pub(super) cluster_state: Arc<ClusterState>,
-    pub(super) config: Arc<StationConfig>,
 }
 
 impl Inspector for GatewayInspector {
     fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>> {
-        let Self { gateway, cluster_state, config } = self.clone();
+        let Self { gateway, cluster_state } = self.clone();
         Box::pin(async move {
-            let InspectRequest { station, model, mut image, deadline, .. } = request;
+            let InspectRequest { station, config, recipe, mut image, deadline, .. } = request;
+            let mut warning = None;
             // Here and not on the node, so that it holds for pipelines, upstreams and nodes of earlier releases alike.
-            if let Some(region) = config.region {
+            if let Some(region) = recipe.region {
                 // Always in the pool: a small file can hold a large image.
                 let crop = worker_pool::run(usize::MAX, move || region::crop(image, region));
-                image = crop.await.map_err(InspectError::Failed)?;
+                (image, warning) = crop.await.map_err(InspectError::Failed)?;
             }
-            let (version, mut prediction) =
-                gateway.inspect(&station, &model, image, deadline).await.map_err(classify)?;
+            let model = (recipe.model.as_str(), recipe.version);
+            let (version, mut prediction) = gateway
+                .inspect(&station, model, image, Parameters::new(), deadline)
+                .await
+                .map_err(classify)?;
             let version = version.to_string();
             if let Some(why) =
-                problems::of_version(&config, &model, cluster_state.roster().models(), &version)
+                problems::of_version(&config, &recipe, cluster_state.roster().models(), &version)
             {
                 return Err(InspectError::Failed(why));
             }
-            if let Some(region) = config.region {
+            if let Some(limit) = recipe.threshold {
+                prediction = threshold::apply(prediction, limit, &config).map_err(InspectError::Failed)?;
+            }
+            if let Some(region) = recipe.region {
                 let json = prediction.json;
-                let placed = worker_pool::run(json.len(), move || region::place(&json, region));
+                let placed = worker_pool::run(json.len(), move || region::place(&json, region, warning));
                 prediction.json = placed.await.map_err(InspectError::Failed)?;
             }
             Ok(ModelResponse { model_version: Some(version), prediction })

@@ -9,8 +9,9 @@ use std::{
     },
 };
 
+use arc_swap::ArcSwap;
 use lineside_records_quality::StationQuality;
-use lineside_station::{ErrorCode, Inspection, Observer, Status};
+use lineside_station::{ErrorCode, Inspection, Observer, StationConfig, Status};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
@@ -29,23 +30,29 @@ pub(crate) struct Tally {
     /// Every reason from the start, so that the first error shows as an increase.
     errors: BTreeMap<&'static str, AtomicU64>,
     durations: Histogram,
-    quality: StationQuality,
+    quality: ArcSwap<StationQuality>,
 }
 
 impl Tally {
     pub(super) fn new(quality: StationQuality) -> Self {
         let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
-        Self { errors, durations: Histogram::new(BUCKETS), quality }
+        Self { errors, durations: Histogram::new(BUCKETS), quality: ArcSwap::from_pointee(quality) }
+    }
+
+    /// Counts for the models of these settings from now on.
+    pub(super) fn follow(&self, config: &StationConfig) {
+        let next = self.quality.load().with_models(&config.name, &config.models());
+        self.quality.store(Arc::new(next));
     }
 
     pub(super) fn stand_by(&self) {
-        self.quality.stand_by();
+        self.quality.load().stand_by();
     }
 }
 
 impl Observer for Tally {
     fn observe(&self, inspection: &Inspection) {
-        self.quality.observe(&inspection.model, quality::part(inspection), Instant::now());
+        self.quality.load().observe(&inspection.model, quality::part(inspection), Instant::now());
         self.durations.observe(inspection.total.as_secs_f64());
         if let Some(count) = inspection.error.as_ref().and_then(|error| self.errors.get(error.name)) {
             count.fetch_add(1, Ordering::Relaxed);

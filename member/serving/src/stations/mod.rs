@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `standby` adds what two members of one station need.
-//! `overlaps`, `placement`, `problems` and `region` are pure. `cameras` serves a CA host while a station is commissioned.
+//! `overlaps`, `placement`, `problems`, `region` and `threshold` are pure. `cameras` serves a CA host while a station is commissioned.
 
 pub mod cameras;
 mod directory;
@@ -19,10 +19,11 @@ mod inspector;
 mod metrics;
 mod observer;
 mod overlaps;
-pub(crate) mod placement;
-pub(crate) mod problems;
+pub mod placement;
+pub mod problems;
 mod region;
 pub mod standby;
+mod threshold;
 
 pub use directory::{Directory, serve};
 pub use driver::Driver;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use lineside_station::{Inspection, Observer, StationConfig};
 
 use super::metrics::Tally;
 use crate::records::Recorder;
 
 pub(super) struct StationObserver {
-    pub(super) config: StationConfig,
+    pub(super) config: ArcSwap<StationConfig>,
     pub(super) tally: Arc<Tally>,
     pub(super) recorder: Arc<Recorder>,
 }
@@ -16,6 +17,6 @@ pub(super) struct StationObserver {
 impl Observer for StationObserver {
     fn observe(&self, inspection: &Inspection) {
         self.tally.observe(inspection);
-        self.recorder.inspected(&self.config, inspection);
+        self.recorder.inspected(&self.config.load(), inspection);
     }
 }

@@ -7,7 +7,7 @@ use lineside_wire::{MemberRow, Standing};
 ///
 /// # Errors
 /// Why no member runs the station, and what to do.
-pub(crate) fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
+pub fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
     let named: Vec<_> =
         rows.iter().filter(|row| row.name == member || row.node.to_string() == member).collect();
     let present = || named.iter().copied().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
@@ -29,7 +29,7 @@ pub(crate) fn place<'a>(member: &str, rows: &'a [MemberRow]) -> Result<&'a Membe
 ///
 /// # Errors
 /// Why neither runs it.
-pub(crate) fn place_any<'a>(station: &StationConfig, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
+pub fn place_any<'a>(station: &StationConfig, rows: &'a [MemberRow]) -> Result<&'a MemberRow, String> {
     place(&station.member, rows).or_else(|first| match &station.standby {
         Some(standby) => place(standby, rows).map_err(|second| format!("{first}; {second}")),
         None => Err(first),

@@ -1,9 +1,12 @@
 //! Words the problems of stations for `status`. Pure.
 
+use std::collections::BTreeSet;
+
 use lineside_diagnosis::subject;
-use lineside_station::StationConfig;
+use lineside_member_config::recipes::serving;
+use lineside_station::{Recipe, StationConfig};
 use lineside_wire::{
-    Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo, image_check::ImageLimits, teaching::Framing,
+    Diagnostic, ModelInfo, Severity, Task, TaskInfo, image_check::ImageLimits, task_kind, teaching::Framing,
 };
 
 /// Longest message, in characters: it can quote a camera, and travels with the member's state.
@@ -36,28 +39,55 @@ pub(super) fn not_configured(station: &StationConfig) -> String {
     )
 }
 
-/// Finds what keeps the model `name` from giving a station verdicts, before a part shows it.
-pub(crate) fn of_model(
+/// Finds what keeps the models of a station's recipes from giving verdicts, before a part shows it.
+pub fn of_models(
     station: &StationConfig,
-    name: &str,
+    models: &[ModelInfo],
+    has_route: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    each(station, |recipe| of_model(station, recipe, models, has_route(&recipe.model)))
+}
+
+/// What `find` says of the recipes, each sentence once.
+fn each(station: &StationConfig, find: impl FnMut(&Recipe) -> Option<String>) -> Vec<String> {
+    let mut found = Vec::from_iter(station.all_recipes().values().filter_map(find));
+    let mut seen = BTreeSet::new();
+    found.retain(|sentence| seen.insert(sentence.clone()));
+    found
+}
+
+/// The problem of a recipe whose model or version no node has loaded.
+pub(super) fn unserved(Recipe { model, version, .. }: &Recipe) -> String {
+    let version = version.map(|version| format!("version {version} of ")).unwrap_or_default();
+    format!("no node serves {version}its model {model}: see `lineside models`")
+}
+
+fn of_model(
+    station: &StationConfig,
+    recipe: &Recipe,
     models: &[ModelInfo],
     has_route: bool,
 ) -> Option<String> {
-    let StationConfig { pass, fail, .. } = station;
+    let (StationConfig { pass, fail, .. }, name) = (station, recipe.model.as_str());
     let versions = || models.iter().filter(|model| model.name.as_str() == name);
-    let Some(model) = ready(name, models) else {
+    let Some(model) = serving(recipe, models) else {
         let loads_on_demand =
             versions().filter_map(|model| model.engine.as_ref()).any(|engine| engine.on_demand);
-        return (!has_route && !loads_on_demand)
-            .then(|| format!("no node serves its model {name}: see `lineside models`"));
+        return (!has_route && !loads_on_demand).then(|| unserved(recipe));
     };
     if !model.tasks.contains(&Task::Predict) {
         return Some(format!(
             "its model {name} takes no images: write a [predict] section into its model.toml"
         ));
     }
-    if let Some(conflict) = two_regions(station, model) {
+    if let Some(conflict) = two_regions(recipe, model) {
         return Some(conflict);
+    }
+    let mut tasks = model.engine.iter().flat_map(|engine| &engine.tasks);
+    if recipe.threshold.is_some()
+        && tasks.any(|task| task.section == TaskInfo::PREDICT && task.kind != task_kind::ANOMALY_DETECTION)
+    {
+        return Some(format!("its model {name} gives no anomaly score: remove `threshold`"));
     }
     match verdicts(model)? {
         [] => Some(format!("its model {name} gives no verdict: write [predict.verdict] into its model.toml")),
@@ -71,54 +101,54 @@ pub(crate) fn of_model(
 
 /// Whether each of the station's models has an image check; `None` while no node serves any.
 pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> Option<bool> {
-    station
-        .models()
-        .into_iter()
-        .filter_map(|name| ready(name, models))
+    let recipes = station.all_recipes();
+    recipes
+        .values()
+        .filter_map(|recipe| serving(recipe, models))
         .map(|model| model.image_limits().is_some())
         .min()
 }
 
-/// The limits of the image check of the model `name`.
-pub(super) fn image_limits(name: &str, models: &[ModelInfo]) -> Option<ImageLimits> {
-    ready(name, models)?.image_limits()
+/// The limits of the image check of a recipe's model.
+pub(super) fn image_limits(recipe: &Recipe, models: &[ModelInfo]) -> Option<ImageLimits> {
+    serving(recipe, models)?.image_limits()
 }
 
 /// Whether one of the station's models was taught without bad images.
 pub(super) fn missed_defects_unknown(station: &StationConfig, models: &[ModelInfo]) -> bool {
-    station.models().into_iter().filter_map(|name| ready(name, models)).any(ModelInfo::missed_defects_unknown)
+    station
+        .all_recipes()
+        .values()
+        .filter_map(|recipe| serving(recipe, models))
+        .any(ModelInfo::missed_defects_unknown)
 }
 
-fn ready<'a>(name: &str, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
-    let is_ready = |model: &&ModelInfo| model.name.as_str() == name && model.state == ModelState::Ready;
-    models.iter().filter(is_ready).max_by_key(|model| model.version)
-}
-
-/// Why the verdict of this `version` of the model `name` must not count.
+/// Why the verdict of this `version` of the recipe's model must not count.
 pub(super) fn of_version(
     station: &StationConfig,
-    name: &str,
+    recipe: &Recipe,
     models: &[ModelInfo],
     version: &str,
 ) -> Option<String> {
+    let name = recipe.model.as_str();
     let mut ran =
         models.iter().filter(|model| model.name.as_str() == name && model.version.to_string() == version);
     ran.find_map(|model| {
         let is_inverted = verdicts(model).is_some_and(|words| words.get(1) == Some(&station.pass));
         let inverted =
             || format!("the model {name} says {} of a bad part: correct `pass` and `fail`", station.pass);
-        is_inverted.then(inverted).or_else(|| two_regions(station, model))
+        is_inverted.then(inverted).or_else(|| two_regions(recipe, model))
     })
 }
 
 /// Why a region cannot be applied to one of the station's models.
-pub(crate) fn region_conflict(station: &StationConfig, models: &[ModelInfo]) -> Option<String> {
-    station.models().into_iter().find_map(|name| two_regions(station, ready(name, models)?))
+pub fn region_conflict(station: &StationConfig, models: &[ModelInfo]) -> Option<String> {
+    each(station, |recipe| two_regions(recipe, serving(recipe, models)?)).into_iter().next()
 }
 
 /// The model's own region is in the pixels of the whole image, and would be cut out of the station's.
-fn two_regions(station: &StationConfig, model: &ModelInfo) -> Option<String> {
-    (station.region.is_some() && framing(model)?.has_region).then(|| {
+fn two_regions(recipe: &Recipe, model: &ModelInfo) -> Option<String> {
+    (recipe.region.is_some() && framing(model)?.has_region).then(|| {
         format!(
             "it has a region, and so has its model {}: remove one, or teach the model from the station",
             model.name
@@ -127,20 +157,11 @@ fn two_regions(station: &StationConfig, model: &ModelInfo) -> Option<String> {
 }
 
 /// Warns of each model that was taught on another part of the image.
-pub(crate) fn changed_regions(station: &StationConfig, models: &[ModelInfo]) -> Vec<String> {
-    let show =
-        |region: Option<[u32; 4]>| region.map_or("the whole image".to_owned(), |edges| format!("{edges:?}"));
-    let warning = |name| {
-        let taught = framing(ready(name, models)?).filter(|framing| !framing.has_region)?.station_region;
-        (taught != station.region).then(|| {
-            format!(
-                "its model {name} was taught on {}, and gets {}: teach it again",
-                show(taught),
-                show(station.region)
-            )
-        })
-    };
-    station.models().into_iter().filter_map(warning).collect()
+pub fn changed_regions(station: &StationConfig, models: &[ModelInfo]) -> Vec<String> {
+    each(station, |recipe| {
+        let why = framing(serving(recipe, models)?).filter(|it| !it.has_region)?.misfit(recipe.region)?;
+        Some(format!("its model {} {why}: teach it again", recipe.model))
+    })
 }
 
 fn framing(model: &ModelInfo) -> Option<Framing> {
@@ -155,7 +176,7 @@ fn verdicts(model: &ModelInfo) -> Option<&[String]> {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::{EngineInfo, TaskOutput, testing};
+    use lineside_wire::{EngineInfo, ModelState, TaskOutput, testing};
 
     use super::*;
 
@@ -179,16 +200,16 @@ mod tests {
         let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
         let swapped = [judging(&["NOK", "OK"])];
         let version = swapped[0].version.to_string();
-        assert!(of_version(&station, "part", &swapped, &version).is_some());
-        assert_eq!(of_version(&station, "part", &swapped, "99"), None);
-        assert_eq!(of_version(&station, "part", &[judging(&["OK", "NOK"])], &version), None);
+        assert!(of_version(&station, &Recipe::of("part"), &swapped, &version).is_some());
+        assert_eq!(of_version(&station, &Recipe::of("part"), &swapped, "99"), None);
+        assert_eq!(of_version(&station, &Recipe::of("part"), &[judging(&["OK", "NOK"])], &version), None);
     }
 
     #[test]
     fn a_model_that_cannot_give_the_stations_verdicts_is_a_problem() {
         let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
-        assert_eq!(of_model(&station, "part", &[judging(&["OK", "NOK"])], false), None);
-        assert_eq!(of_model(&station, "part", &[], true), None);
+        assert_eq!(of_model(&station, &Recipe::of("part"), &[judging(&["OK", "NOK"])], false), None);
+        assert_eq!(of_model(&station, &Recipe::of("part"), &[], true), None);
         for (model, words) in [
             (testing::model("other", ModelState::Ready), "no node serves"),
             (testing::model("part", ModelState::Ready), "takes no images"),
@@ -196,7 +217,10 @@ mod tests {
             (judging(&["NOK", "OK"]), "says NOK or OK"),
             (judging(&["good", "bad"]), "says good or bad"),
         ] {
-            assert!(of_model(&station, "part", &[model], false).unwrap().contains(words), "{words}");
+            assert!(
+                of_model(&station, &Recipe::of("part"), &[model], false).unwrap().contains(words),
+                "{words}"
+            );
         }
     }
 }

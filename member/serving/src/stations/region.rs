@@ -7,18 +7,25 @@ use serde_json::{Value, json};
 /// The keys of a prediction whose values are points in pixels, or lists of them.
 const POINTS: [&str; 4] = ["polygons", "keypoints", "center", "corners"];
 
-/// Returns the region of an image file as a lossless file. It takes time, so it is not for a network thread.
-pub(super) fn crop(file: Bytes, region: [u32; 4]) -> Result<Bytes, String> {
-    DecodedImage::decode(file)?.region_file(region)
+/// Returns the region of an image file as a lossless file, and a warning if that lacks a channel. It takes time, so it is
+/// not for a network thread.
+pub(super) fn crop(file: Bytes, region: [u32; 4]) -> Result<(Bytes, Option<&'static str>), String> {
+    let image = DecodedImage::decode(file)?;
+    Ok((image.region_file(region)?, image.region_warning()))
 }
 
-/// Adds the region to a prediction for its crop, and moves every coordinate into the whole image.
-pub(super) fn place(prediction: &[u8], region: [u32; 4]) -> Result<Bytes, String> {
+/// Adds the region and the warning of [`crop`] to a prediction for its crop, and moves every coordinate into the whole image.
+pub(super) fn place(prediction: &[u8], region: [u32; 4], warning: Option<&str>) -> Result<Bytes, String> {
     let Ok(Value::Object(mut prediction)) = serde_json::from_slice(prediction) else {
         return Err("the prediction is not a JSON object".to_owned());
     };
     prediction.values_mut().for_each(|value| shift_within(value, [region[0], region[1]]));
     prediction.insert("region".to_owned(), json!(region));
+    if let Some(warning) = warning
+        && let Value::Array(warnings) = prediction.entry("warnings").or_insert(Value::Array(Vec::new()))
+    {
+        warnings.push(warning.into());
+    }
     Ok(Value::Object(prediction).to_string().into())
 }
 
@@ -69,9 +76,10 @@ mod tests {
                 "results": {"box": {"labels": [{"index": 1, "score": 0.6}]}},
             }]})
         };
-        let placed = place(at(0.0, 0.0).to_string().as_bytes(), [100, 200, 300, 400]).unwrap();
+        let placed = place(at(0.0, 0.0).to_string().as_bytes(), [100, 200, 300, 400], Some("lost")).unwrap();
         let mut expected = at(100.0, 200.0);
         expected["region"] = json!([100, 200, 300, 400]);
+        expected["warnings"] = json!(["lost"]);
         assert_eq!(serde_json::from_slice::<Value>(&placed).unwrap(), expected);
     }
 }

@@ -51,6 +51,7 @@ impl Run {
         let outcome = &mut self.outcomes[at];
         let reports = predictions.iter().filter_map(|prediction| prediction.image_check);
         outcome.image_check = reports.max_by_key(|report| report.state);
+        outcome.warnings = predictions.iter().flat_map(|prediction| prediction.warnings.clone()).collect();
         if bound.has_verdict {
             outcome.failed = predictions.iter().filter(|prediction| prediction.verdict != bound.pass).count();
         }

@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::TaskOutput;
+use lineside_wire::{TaskOutput, teaching};
 use serde::Serialize;
 
 use super::{Options, Output, image::encode_gray_png, response::to_json, settings::Predict, verdict::Judge};
@@ -25,22 +25,34 @@ pub(super) struct AnomalyDetector {
     /// Positions among the outputs that are read.
     heatmap: Option<usize>,
     decision: Option<usize>,
+    /// Of a taught model: the position of its checks' scores, and their names.
+    checks: Option<(usize, Vec<String>)>,
     judge: Judge,
 }
 
 #[derive(Serialize)]
 struct Response<'a> {
-    anomaly: Anomaly,
+    anomaly: Anomaly<'a>,
     verdict: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     heatmap: Option<Heatmap>,
 }
 
 #[derive(Serialize)]
-struct Anomaly {
+struct Anomaly<'a> {
     score: f32,
     threshold: f32,
     anomalous: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<Check<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failed_checks: Vec<Check<'a>>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+struct Check<'a> {
+    label: &'a str,
+    score: f32,
 }
 
 #[derive(Serialize)]
@@ -67,10 +79,13 @@ impl AnomalyDetector {
         };
         let heatmap = optional(&settings.heatmap_output, "predict.heatmap_output")?;
         let decision = optional(&settings.classes_output, "predict.classes_output")?;
+        let names = model.graph.metadata.get(teaching::CHECKS_KEY);
+        let checks = optional(&names.map(|_| teaching::CHECKS_OUTPUT.to_owned()), "predict.anomaly")?;
+        let checks = checks.zip(names.map(|names| names.split(',').map(str::to_owned).collect()));
         let threshold = settings.threshold.unwrap_or(THRESHOLD);
         let judge = Judge::new(&settings.verdict.clone().unwrap_or_default(), &[], threshold)?;
         let expects_probability = settings.expects_probabilities();
-        Ok((Self { threshold, expects_probability, heatmap, decision, judge }, outputs))
+        Ok((Self { threshold, expects_probability, heatmap, decision, checks, judge }, outputs))
     }
 
     pub(super) fn output(&self) -> TaskOutput {
@@ -127,11 +142,22 @@ impl AnomalyDetector {
                 png: STANDARD.encode(png),
             })
         });
+        let checks = self.checks(outputs);
+        // They explain the verdict, so a request's threshold does not count.
+        let failed_checks = checks.iter().copied().filter(|check| self.threshold < check.score).collect();
         Ok(to_json(&Response {
-            anomaly: Anomaly { score, threshold, anomalous: threshold < score },
+            anomaly: Anomaly { score, threshold, anomalous: threshold < score, checks, failed_checks },
             verdict: self.judge.word(!fails),
             heatmap: heatmap.transpose()?,
         }))
+    }
+
+    /// The worst first.
+    fn checks(&self, outputs: &[Output]) -> Vec<Check<'_>> {
+        let all = self.checks.iter().flat_map(|(at, names)| names.iter().zip(&outputs[*at].values));
+        let mut all = Vec::from_iter(all.map(|(label, score)| Check { label, score: *score }));
+        all.sort_by(|one, other| other.score.total_cmp(&one.score));
+        all
     }
 }
 
@@ -152,6 +178,7 @@ mod tests {
             expects_probability: true,
             heatmap: Some(1),
             decision: Some(2),
+            checks: None,
             judge,
         };
         let map = Output::of(&[1, 1, 1, 3], &[0.0, 0.2, 1.0]);
@@ -164,6 +191,24 @@ mod tests {
         assert_eq!(parsed(decoded(0.5, 0.0, Options::default())), good);
         let lenient = parsed(decoded(0.75, 1.0, Options { threshold: Some(0.9), ..Options::default() }));
         assert_eq!((&lenient["anomaly"]["anomalous"], &lenient["verdict"]), (&json!(false), &json!("NOK")));
+    }
+
+    #[test]
+    fn checks_above_the_models_threshold_are_named() {
+        let detector = AnomalyDetector {
+            threshold: THRESHOLD,
+            expects_probability: true,
+            heatmap: None,
+            decision: None,
+            checks: Some((1, ["surface", "colour", "presence"].map(str::to_owned).into())),
+            judge: Judge::new(&VerdictSettings::default(), &[], THRESHOLD).unwrap(),
+        };
+        let outputs = [Output::of(&[1], &[0.75]), Output::of(&[3], &[0.5, 0.625, 0.75])];
+        let response =
+            parsed(detector.decode(&outputs, Options { threshold: Some(0.9), ..Options::default() }));
+        let failed = json!([{"label": "presence", "score": 0.75}, {"label": "colour", "score": 0.625}]);
+        assert_eq!(response["anomaly"]["failed_checks"], failed);
+        assert_eq!(response["anomaly"]["checks"][2], json!({"label": "surface", "score": 0.5}));
     }
 
     #[test]

@@ -1,14 +1,15 @@
 //! An image that is decoded once for all steps of a pipeline, and its crops. Pure.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, fmt, sync::Arc};
 
 use bytes::Bytes;
 use lineside_wire::{Datatype, image_check::Measures};
 
 use super::{
     bmp,
+    depth::{Deep, SHALLOW},
     geometry::Geometry,
-    image::decode,
+    image::{Content, encode_deep_png, read},
     measure::measure,
     pixels::Elements,
     raster::{Format, Raster},
@@ -17,12 +18,16 @@ use super::{
 };
 
 /// The upright pixels of an image file.
+#[derive(Clone)]
 pub struct DecodedImage {
     size: [u32; 2],
     format: Format,
     /// As in [`Raster`]. Those of an uncompressed BMP are a part of its file.
     rows: Bytes,
     is_bottom_up: bool,
+    /// The samples of a 16-bit file, until a depth is chosen.
+    deep: Option<Arc<Deep>>,
+    omission: Option<&'static str>,
 }
 
 impl DecodedImage {
@@ -32,12 +37,44 @@ impl DecodedImage {
     /// Why the file is no usable image, for its sender.
     #[expect(clippy::needless_pass_by_value, reason = "the file is either kept, or freed once it is decoded")]
     pub fn decode(file: Bytes) -> Result<Self, String> {
-        let Raster { width, height, format, bytes, is_bottom_up, .. } = decode(&file, false)?;
+        let Content { raster, deep, omission } = read(&file)?;
+        let Raster { width, height, format, bytes, is_bottom_up, .. } = raster;
         let rows = match bytes {
             Cow::Borrowed(rows) => file.slice_ref(rows),
             Cow::Owned(rows) => rows.into(),
         };
-        Ok(Self { size: [width, height], format, rows, is_bottom_up })
+        Ok(Self { size: [width, height], format, rows, is_bottom_up, deep: deep.map(Arc::new), omission })
+    }
+
+    /// The image as a model with this `bit_depth` gets it. Only that of a 16-bit file changes.
+    ///
+    /// # Errors
+    /// Its values would be clipped.
+    pub fn at_depth(&self, bit_depth: Option<u8>) -> Result<Self, String> {
+        Ok(match self.deep.as_ref().zip(bit_depth) {
+            Some((deep, bits)) => Self { rows: deep.reduced(bits)?.into(), deep: None, ..self.clone() },
+            None => self.clone(),
+        })
+    }
+
+    /// Of a 16-bit file, the least even depth that holds its values and what it states. A dark part needs less than its
+    /// camera gives.
+    #[must_use]
+    pub fn bits_needed(&self) -> Option<u8> {
+        self.deep.as_ref().map(|deep| deep.bits_needed)
+    }
+
+    /// How these pixels may differ from what the file's sender meant.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<&'static str> {
+        let shallow = self.deep.as_ref().filter(|deep| deep.is_shallow).map(|_| SHALLOW);
+        shallow.into_iter().chain(self.omission).collect()
+    }
+
+    /// The warning about a page or channel that was not read. A [`Self::region_file`] lacks it, so its model cannot warn.
+    #[must_use]
+    pub const fn region_warning(&self) -> Option<&'static str> {
+        self.omission
     }
 
     /// Width and height, after the file's orientation was applied.
@@ -61,7 +98,7 @@ impl DecodedImage {
         elements.of(&resample(&self.whole(), &placement, Filter::Bilinear, [0; 3], 1))
     }
 
-    /// A region of it as a BMP file, which a node reads in place.
+    /// A region of it as a BMP file, which a node reads in place. 16 bits stay, as PNG: only the model knows their depth.
     ///
     /// # Errors
     /// The region is empty, or leaves the image.
@@ -73,7 +110,12 @@ impl DecodedImage {
                 "the region {region:?} is not inside the image of {width} x {height} pixels"
             ));
         }
-        Ok(bmp::encode(&self.crop(region, false)).into())
+        let Some(deep) = &self.deep else { return Ok(bmp::encode(&self.crop(region, false)).into()) };
+        let step = self.format.step();
+        let rows = deep.samples.chunks_exact(width as usize * step).take(bottom as usize).skip(top as usize);
+        let samples =
+            Vec::from_iter(rows.map(|row| &row[left as usize * step..right as usize * step])).concat();
+        encode_deep_png([right - left, bottom - top], step == 1, &samples).map(Bytes::from)
     }
 
     fn whole(&self) -> Raster<'_> {
@@ -122,6 +164,18 @@ mod tests {
             assert_eq!(ours.dimensions(), (5, 4));
             assert_eq!(ours.to_rgb8(), load_from_memory(&file).unwrap().crop_imm(2, 1, 5, 4).to_rgb8());
             assert!(image.region_file([2, 1, 10, 5]).unwrap_err().contains("9 x 7 pixels"));
+        }
+    }
+
+    #[test]
+    fn region_file_keeps_16_bits() {
+        for channels in [1_u16, 3] {
+            let samples = Vec::from_iter((0..9 * 7 * channels).map(|at| at * 21));
+            let file = encode_deep_png([9, 7], channels == 1, &samples).unwrap();
+            let region =
+                DecodedImage::decode(file.clone().into()).unwrap().region_file([2, 1, 7, 5]).unwrap();
+            let theirs = load_from_memory(&file).unwrap().crop_imm(2, 1, 5, 4);
+            assert_eq!(load_from_memory(&region).unwrap().to_rgb16(), theirs.to_rgb16());
         }
     }
 }

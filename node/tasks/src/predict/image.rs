@@ -6,21 +6,29 @@
 use std::{borrow::Cow, io::Cursor};
 
 use image::{
-    DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, Limits,
+    DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, ImageError, Limits,
     codecs::{
         bmp::BmpDecoder,
         jpeg::JpegDecoder,
-        png::{PngDecoder, PngEncoder},
+        png::{CompressionType, FilterType, PngDecoder, PngEncoder},
         tiff::TiffDecoder,
     },
 };
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::guarded;
+use memchr::memmem;
 
 use super::{
     bmp,
+    container::{self, Container, PARTS_MAX, PNG_SIGNATURE, PREVIEWS_MAX, too_many_parts, unsupported},
+    depth::{Deep, Stated},
     raster::{Format, Raster},
 };
+
+const JPEG_START: &[u8] = b"\xff\xd8\xff";
+
+/// How TIFF and BigTIFF files begin, in both byte orders.
+const TIFF_STARTS: [&[u8]; 4] = [b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
 
 /// Most pixels of an image: beyond the sensors of the line (a 45 megapixel camera fits), and a bound for memory, of
 /// which decoding takes up to ten bytes a pixel.
@@ -32,24 +40,60 @@ pub(crate) const IMAGE_SIDE_MAX: u32 = 32_768;
 /// Most bytes that a decoder takes for pixels: 50 megapixels of four bytes, and what 16 bits a channel leave of them.
 const DECODED_BYTES_MAX: u64 = 200_000_000;
 
-/// Most parts of a file (segments of a JPEG, chunks of a PNG): the smallest that are in use, of 4 KB, make 16,000 of 64
-/// MiB. Each costs the decoder more than its few bytes cost their sender.
-const PARTS_MAX: usize = 32_768;
+/// Most bytes of a further JPEG image that are searched for its size.
+const JPEG_HEAD_BYTES_MAX: usize = 1 << 20;
+
+/// About how many pixels are searched for transparency, so that the time does not grow with the image.
+const ALPHA_SAMPLES: usize = 4096;
 
 /// Longest complaint of a decoder that is passed on, in characters.
 const COMPLAINT_CHARS_MAX: usize = 200;
 
+/// The warnings about what a file has besides its first image's gray or colour. Lines run on such files, so they are read.
+const FURTHER_IMAGE: &str =
+    "the file has several pages or frames, and the model gets only the first: send each as a file of its own";
+const FURTHER_CHANNEL: &str =
+    "the file has transparency or a further channel, which the model does not get: save it as gray or RGB";
+
+/// What a file holds.
+pub(super) struct Content<'a> {
+    /// Of a 16-bit file, as if it used all 16 bits.
+    pub(super) raster: Raster<'a>,
+    /// The same pixels, if a model's `bit_depth` applies to them.
+    pub(super) deep: Option<Deep>,
+    /// The warning about what the file has and the raster lacks.
+    pub(super) omission: Option<&'static str>,
+}
+
 /// Decodes a file: upright as its orientation says, 8 bits a channel, each pixel with the colour that it has whether it can
-/// be seen or not, as OpenCV and Pillow read it for training. `gray` is for who needs the brightness alone.
-/// An uncompressed BMP file is not copied.
+/// be seen or not, as OpenCV and Pillow read it for training. An uncompressed BMP file is not copied.
 ///
 /// # Errors
 /// In words for who sent it.
-pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, String> {
+pub(super) fn read(file: &[u8]) -> Result<Content<'_>, String> {
     // A decoder that panics on a file is that file's fault alone.
-    guarded(|| Ok(Raster { as_gray: gray, ..decode_file(file)? })).unwrap_or_else(|panic| {
+    guarded(|| decode_file(file)).unwrap_or_else(|panic| {
         Err(format!("the image cannot be decoded: {}", clipped(&panic, COMPLAINT_CHARS_MAX)))
     })
+}
+
+/// The raster of [`read`]. `gray` is for who needs the brightness alone.
+pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, String> {
+    read(file).map(|content| Raster { as_gray: gray, ..content.raster })
+}
+
+/// An uncompressed PNG file of 16-bit samples, which fill `width` times `height` gray or RGB pixels.
+pub(super) fn encode_deep_png(
+    [width, height]: [u32; 2],
+    is_gray: bool,
+    samples: &[u16],
+) -> Result<Vec<u8>, String> {
+    let colour = if is_gray { ExtendedColorType::L16 } else { ExtendedColorType::Rgb16 };
+    let mut file = Vec::new();
+    let encoder =
+        PngEncoder::new_with_quality(&mut file, CompressionType::Uncompressed, FilterType::NoFilter);
+    let written = encoder.write_image(bytemuck::cast_slice(samples), width, height, colour);
+    written.map(|()| file).map_err(|error| error.to_string())
 }
 
 /// A PNG file of one gray byte per pixel. `bytes` has exactly `width` times `height` of them.
@@ -62,16 +106,18 @@ pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result
     written.map(|()| file).map_err(|error| error.to_string())
 }
 
-/// For the fuzz target: whether these bytes are a BMP file that is read in place.
+/// For the fuzz target: whether these bytes are a BMP file that is read in place. They also go through `container`.
 ///
 /// # Panics
 /// The general decoder rejects that file, or finds other pixels in it.
 pub fn is_read_in_place(file: &[u8]) -> bool {
+    let _either = (file.strip_prefix(PNG_SIGNATURE).map(container::png), container::tiff(file));
     let Ok(decoder) = BmpDecoder::new(Cursor::new(file)) else { return false };
     let Some(in_place) = bmp::raster(file, decoder.dimensions().into(), decoder.get_palette()) else {
         return false;
     };
-    let general = pixels("BMP", decoder).expect("a file that is read in place is valid");
+    let general =
+        pixels("BMP", decoder, Container::default()).expect("a file that is read in place is valid").raster;
     // The general decoder widens a gray palette to colour.
     for as_gray in [in_place.channels() == 1, true] {
         let [ours, theirs] =
@@ -81,50 +127,60 @@ pub fn is_read_in_place(file: &[u8]) -> bool {
     true
 }
 
-fn decode_file(file: &[u8]) -> Result<Raster<'_>, String> {
+fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
     let mut limits = Limits::no_limits();
     limits.max_alloc = Some(DECODED_BYTES_MAX);
-    if file.starts_with(b"\xff\xd8\xff") {
+    if file.starts_with(JPEG_START) {
         let seen = jpeg_pixels(file)?;
         let file = with_huffman_tables(file);
-        let mut decoder = JpegDecoder::new(Cursor::new(&*file)).map_err(|error| broken("JPEG", &error))?;
+        let mut decoder = JpegDecoder::new(Cursor::new(&*file)).map_err(|error| rejection("JPEG", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| broken("JPEG", &error))?;
+        decoder.set_limits(limits).map_err(|error| rejection("JPEG", &error))?;
         let (width, height) = decoder.dimensions();
         // Eight by eight pixels take one bit at the least.
         let blocks = u64::from(width.div_ceil(8)) * u64::from(height.div_ceil(8));
-        if seen.is_none_or(|bytes| (bytes as u64) < blocks / 8) {
+        let Some(bytes) = seen.filter(|bytes| blocks / 8 <= *bytes as u64) else {
             return Err("the JPEG file ends early: a part of it was not sent".to_owned());
-        }
-        pixels("JPEG", decoder)
-    } else if let Some(rest) = file.strip_prefix(b"\x89PNG\r\n\x1a\n") {
+        };
+        // From the pixels on: what looks like a file before them is a thumbnail.
+        let has_further_image =
+            has_further_frame(&file[file.len() - bytes + 1..], u64::from(width) * u64::from(height));
+        pixels("JPEG", decoder, Container { has_further_image, ..Container::default() })
+    } else if let Some(rest) = file.strip_prefix(PNG_SIGNATURE) {
         // Before the decoder reads on: its first chunk says how large the image is.
         if let Some(size) = png_size(rest) {
             fits(size, 0)?;
         }
-        count_chunks(rest)?;
+        let container = container::png(rest)?;
         let decoder = PngDecoder::with_limits(Cursor::new(file), limits);
-        let decoder = decoder.map_err(|error| broken("PNG", &error))?;
+        let decoder = decoder.map_err(|error| rejection("PNG", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        pixels("PNG", decoder)
+        pixels("PNG", decoder, container)
     } else if file.starts_with(b"BM") {
-        let mut decoder = BmpDecoder::new(Cursor::new(file)).map_err(|error| broken("BMP", &error))?;
+        let mut decoder = BmpDecoder::new(Cursor::new(file)).map_err(|error| rejection("BMP", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| broken("BMP", &error))?;
-        let in_place = bmp::raster(file, decoder.dimensions().into(), decoder.get_palette());
-        in_place.map_or_else(|| pixels("BMP", decoder), Ok)
-    } else if file.starts_with(b"II*\0") || file.starts_with(b"MM\0*") {
-        let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| broken("TIFF", &error))?;
+        decoder.set_limits(limits).map_err(|error| rejection("BMP", &error))?;
+        match bmp::raster(file, decoder.dimensions().into(), decoder.get_palette()) {
+            Some(raster) => Ok(Content { raster, deep: None, omission: None }),
+            None => pixels("BMP", decoder, Container::default()),
+        }
+    } else if TIFF_STARTS.iter().any(|start| file.starts_with(start)) {
+        let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| rejection("TIFF", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        decoder.set_limits(limits).map_err(|error| broken("TIFF", &error))?;
-        pixels("TIFF", decoder)
+        decoder.set_limits(limits).map_err(|error| rejection("TIFF", &error))?;
+        pixels("TIFF", decoder, container::tiff(file)?)
     } else {
         Err(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file)))
     }
 }
 
-fn broken(kind: &str, error: &image::ImageError) -> String {
-    format!("the {kind} file is broken: {}", clipped(error.to_string().trim_end(), COMPLAINT_CHARS_MAX))
+fn rejection(kind: &str, error: &ImageError) -> String {
+    let complaint = clipped(error.to_string().trim_end(), COMPLAINT_CHARS_MAX);
+    if matches!(error, ImageError::Unsupported(_) | ImageError::Limits(_)) {
+        unsupported(kind, &complaint)
+    } else {
+        format!("the {kind} file is broken: {complaint}")
+    }
 }
 
 fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
@@ -148,19 +204,80 @@ fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn pixels(kind: &str, mut decoder: impl ImageDecoder) -> Result<Raster<'static>, String> {
-    let orientation = decoder.orientation().map_err(|error| broken(kind, &error))?;
-    let mut image = DynamicImage::from_decoder(decoder).map_err(|error| broken(kind, &error))?;
+fn pixels(
+    kind: &str,
+    mut decoder: impl ImageDecoder,
+    container: Container,
+) -> Result<Content<'static>, String> {
+    let orientation = decoder.orientation().map_err(|error| rejection(kind, &error))?;
+    let mut image = DynamicImage::from_decoder(decoder).map_err(|error| rejection(kind, &error))?;
     image.apply_orientation(orientation);
-    let size = [image.width(), image.height()];
-    let (format, bytes) = match image {
-        DynamicImage::ImageRgba8(image) => (Format::Colour { step: 4, is_bgr: false }, image.into_raw()),
-        _ if image.color().has_color() => {
-            (Format::Colour { step: 3, is_bgr: false }, image.into_rgb8().into_raw())
-        }
-        _ => (Format::Gray, image.into_luma8().into_raw()),
+    if has_clipped_floats(&image) {
+        return Err(unsupported(kind, "its floating-point values outside 0 to 1 would be clipped"));
+    }
+    let omission = if container.has_further_image {
+        Some(FURTHER_IMAGE)
+    } else {
+        (container.has_further_channel || has_transparency(&image)).then_some(FURTHER_CHANNEL)
     };
-    Ok(Raster::packed(size, format, bytes))
+    let (size, colour) = ([image.width(), image.height()], image.color());
+    let format = if colour.has_color() { Format::Colour { step: 3, is_bgr: false } } else { Format::Gray };
+    let is_deep =
+        colour.bytes_per_pixel() == 2 * colour.channel_count() && container.stated != Stated::FullRange;
+    let (format, bytes, deep) = match image {
+        DynamicImage::ImageRgba8(image) => {
+            (Format::Colour { step: 4, is_bgr: false }, image.into_raw(), None)
+        }
+        _ if is_deep => {
+            let samples = if colour.has_color() {
+                image.into_rgb16().into_raw()
+            } else {
+                image.into_luma16().into_raw()
+            };
+            let deep = Deep::new(samples, container.stated);
+            (format, deep.rounded(), Some(deep))
+        }
+        _ if colour.has_color() => (format, image.into_rgb8().into_raw(), None),
+        _ => (format, image.into_luma8().into_raw(), None),
+    };
+    Ok(Content { raster: Raster::packed(size, format, bytes), deep, omission })
+}
+
+fn has_clipped_floats(image: &DynamicImage) -> bool {
+    let samples = match image {
+        DynamicImage::ImageRgb32F(image) => image.as_raw(),
+        DynamicImage::ImageRgba32F(image) => image.as_raw(),
+        _ => return false,
+    };
+    // What rounds to black or white loses nothing. NaN is in no range.
+    let is_kept = |sample: &f32| (-0.5..255.5).contains(&(sample * 255.0));
+    !samples.chunks_exact(image.color().channel_count().into()).all(|pixel| pixel[..3].iter().all(is_kept))
+}
+
+/// Whether the alpha channel differs between pixels. A constant one holds nothing.
+fn has_transparency(image: &DynamicImage) -> bool {
+    let colour = image.color();
+    if !colour.has_alpha() {
+        return false;
+    }
+    let step = usize::from(colour.bytes_per_pixel());
+    let alpha = step - step / usize::from(colour.channel_count());
+    let pixels = image.as_bytes().chunks_exact(step);
+    // Odd, so that the samples do not stay in a few columns.
+    let stride = (pixels.len() / ALPHA_SAMPLES) | 1;
+    let mut values = pixels.step_by(stride).map(|pixel| &pixel[alpha..]);
+    let first = values.next();
+    values.any(|other| Some(other) != first)
+}
+
+/// Whether another image of at least this area begins in the rest of a JPEG file. Smaller ones are the previews and
+/// gain maps of phones.
+fn has_further_frame(rest: &[u8], area: u64) -> bool {
+    memmem::find_iter(rest, JPEG_START).take(PREVIEWS_MAX).any(|at| {
+        let head = with_huffman_tables(&rest[at..rest.len().min(at + JPEG_HEAD_BYTES_MAX)]);
+        let size = JpegDecoder::new(Cursor::new(&*head)).map(|decoder| decoder.dimensions());
+        size.is_ok_and(|(width, height)| area <= u64::from(width) * u64::from(height))
+    })
 }
 
 /// Width and height out of the first chunk.
@@ -213,27 +330,6 @@ fn with_huffman_tables(file: &[u8]) -> Cow<'_, [u8]> {
             _ => return file.into(),
         };
     }
-}
-
-/// # Errors
-/// A PNG file has more chunks than any file has.
-fn count_chunks(mut rest: &[u8]) -> Result<(), String> {
-    for _ in 0..PARTS_MAX {
-        let Some((length, _)) = rest.split_first_chunk() else { return Ok(()) };
-        // Length, name, and check.
-        let whole =
-            usize::try_from(u32::from_be_bytes(*length)).ok().and_then(|length| length.checked_add(12));
-        match whole.and_then(|whole| rest.get(whole..)) {
-            Some(after) => rest = after,
-            // The decoder has its own words for what ends early.
-            None => return Ok(()),
-        }
-    }
-    Err(too_many_parts("PNG", "chunks"))
-}
-
-fn too_many_parts(kind: &str, parts: &str) -> String {
-    format!("the {kind} file has more than {PARTS_MAX} {parts}: save it again")
 }
 
 /// The first bytes as a person knows them.
@@ -370,6 +466,42 @@ pub(super) mod tests {
         assert_eq!(size(&turned(&lying, 6)), (8, 16));
         assert_eq!(size(&turned(&lying, 3)), (16, 8));
         assert_eq!(size(&turned(&lying, 99)), (16, 8), "nonsense turns nothing");
+    }
+
+    #[test]
+    fn a_second_frame_is_named_and_a_preview_is_not() {
+        let (frame, preview) = (jpeg(16, 16, [9, 200, 9]), jpeg(8, 8, [9, 200, 9]));
+        let gray = png(1, 1, ExtendedColorType::L8, &[5]);
+        for (parts, omission) in [
+            (vec![&frame[..], &preview[..]], None),
+            (vec![&frame[..], &preview[..], &frame[..]], Some(FURTHER_IMAGE)),
+            (vec![&gray[..], &gray[..]], Some(FURTHER_IMAGE)),
+        ] {
+            let file = parts.concat();
+            assert_eq!(read(&file).unwrap().omission, omission);
+            assert_eq!(decode(&file, false).unwrap(), decode(parts[0], false).unwrap());
+        }
+    }
+
+    #[test]
+    fn floats_are_read_only_from_0_to_1() {
+        let of = |samples: [f32; 3]| {
+            let mut file = Cursor::new(Vec::new());
+            let bytes = bytemuck::cast_slice(&samples[..]);
+            TiffEncoder::new(&mut file).write_image(bytes, 1, 1, ExtendedColorType::Rgb32F).unwrap();
+            decode(file.get_ref(), false).map(|image| image.bytes)
+        };
+        assert_eq!(of([0.0, 0.2, 1.0]), Ok(vec![0, 51, 255]));
+        for outside in [-0.1, 1.1, 255.0, f32::NAN] {
+            assert!(of([0.0, outside, 1.0]).unwrap_err().contains("would be clipped"), "{outside}");
+        }
+    }
+
+    #[test]
+    fn every_16_bit_value_is_rounded_as_the_image_crate_does() {
+        let file = encode_deep_png([256, 256], true, &Vec::from_iter(0..=u16::MAX)).unwrap();
+        let theirs = image::load_from_memory(&file).unwrap().into_luma8().into_raw();
+        assert_eq!(decode(&file, false).unwrap().bytes, theirs);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::{
     geometry::Placement,
     image_check, numbers, predictions,
     resample::{THREAD_BYTES_MIN, bytes_read, in_parallel},
+    response::append_warnings,
 };
 use crate::{
     context::TaskContext,
@@ -78,6 +79,10 @@ impl Regions {
 
 impl Predictor {
     fn run_regions(&self, all: &Regions, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
+        for [left, top, right, bottom] in &all.regions {
+            self.taught.check_view([right - left, bottom - top]).map_err(TaskError::Sent)?;
+        }
+        let image = turn.prepare(|| all.image.at_depth(self.bit_depth)).map_err(TaskError::Sent)?;
         let mut batch_size = if self.input.has_rows { all.batch_size } else { 1 };
         let mut documents = Vec::with_capacity(all.regions.len());
         let (mut bytes, max) = (0, Limits::default().payload_bytes_max);
@@ -88,7 +93,7 @@ impl Predictor {
             let (group, work) =
                 self.next_group(&all.regions[documents.len()..], batches.saturating_mul(batch_size));
             let threads = ((work / THREAD_BYTES_MIN) as usize).min(threads).max(1);
-            let crops = turn.prepare(|| self.crops(&all.image, group, threads))?;
+            let crops = turn.prepare(|| self.crops(&image, group, threads))?;
             let Some(outputs) = self.run_crops(&crops, batch_size, turn)? else {
                 // The measurement at load saw other inputs. Alone, each crop gets what it would get as a file.
                 batch_size = 1;
@@ -101,6 +106,10 @@ impl Predictor {
                 // The pipeline decides what a failed check means, since another step may fail the part.
                 if let Some(report) = &crop.checked {
                     image_check::append(&mut document, report);
+                }
+                // They are about the whole image.
+                if documents.is_empty() {
+                    append_warnings(&mut document, &image.warnings());
                 }
                 bytes += (size_of::<u32>() + document.len()) as u64;
                 if u64::from(max) < bytes {

@@ -50,6 +50,7 @@ fn predict(predict: &Predict) -> Vec<Row> {
         filter: _,
         layout: _,
         channels: _,
+        bit_depth: _,
         scale: _,
         mean: _,
         std: _,
@@ -166,6 +167,13 @@ fn pixels(predict: &Predict) -> Vec<Row> {
             "\"gray\" for one channel, else \"rgb\"",
             "\"bgr\"",
             "`\"rgb\"`, `\"bgr\"` or `\"gray\"` (ITU-R BT.601).",
+        ),
+        open(
+            "bit_depth",
+            written(predict.bit_depth),
+            "16, with a warning if a file seems to hold fewer",
+            "12",
+            "The camera's bits in a 16-bit file, 8 to 16. A file with larger values is rejected.",
         ),
         open(
             "scale",

@@ -3,7 +3,7 @@
 use lineside_node_repository::settings::SettingError;
 
 use super::{
-    ANSWERS_MAX,
+    ANSWERS_MAX, BIT_DEPTHS,
     geometry::INPUT_SIDE_MAX,
     settings::{BoxForm, Coordinates, Predict, Resize},
 };
@@ -128,7 +128,9 @@ fn boxes(settings: &Predict) -> Vec<Condition> {
 }
 
 fn ranges(settings: &Predict) -> Result<(), SettingError> {
+    let [bits_min, bits_max] = [*BIT_DEPTHS.start(), *BIT_DEPTHS.end()].map(u32::from);
     let counts = [
+        ("predict.bit_depth", settings.bit_depth.map(u32::from), bits_min, bits_max),
         ("predict.top_k", Some(settings.top_k), 1, ANSWERS_MAX),
         ("predict.max_boxes", settings.max_boxes, 1, ANSWERS_MAX),
         ("predict.resize_long", settings.resize_long, 1, INPUT_SIDE_MAX),

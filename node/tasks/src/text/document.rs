@@ -26,8 +26,8 @@ const ERROR_CHARS_MAX: usize = 300;
 const UNSPECIFIC_TYPES: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
 
 /// How PNG, JPEG, GIF, WebP, BMP and TIFF files begin.
-const IMAGE_SIGNATURES: [&[u8]; 7] =
-    [b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"RIFF", b"BM", b"II*\0", b"MM\0*"];
+const IMAGE_SIGNATURES: [&[u8]; 9] =
+    [b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"RIFF", b"BM", b"II*\0", b"MM\0*", b"II+\0", b"MM\0+"];
 
 const NO_IMAGES: &str = "an image was sent, but this model takes text";
 

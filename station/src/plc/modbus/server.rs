@@ -24,7 +24,7 @@ use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation, i
 use crate::{
     config::ModbusServerConfig,
     plc::Link,
-    registers::{REGISTERS_MAX, Write},
+    registers::{RECIPE, REGISTERS_MAX, Write},
 };
 
 /// Open connections. One more closes the one that was silent longest, which a pulled cable may have left behind.
@@ -204,13 +204,14 @@ impl Server {
                 let write = write.map(|(at, values)| format!("writes {}", span(at..at + values.len())));
                 let read = read.map(|read| format!("reads {}", span(read)));
                 let asked: Vec<_> = write.into_iter().chain(read).collect();
-                let ranges = self.link.map.plc_ranges().into_iter().filter(|range| !range.is_empty());
+                let map = self.link.config().register_map();
+                let ranges = map.plc_ranges().into_iter().filter(|range| !range.is_empty());
                 format!(
                     "it {}, and may write {} and read {}, counted from 0; check the PLC's addresses, `trigger.base`, \
                      `recipes` and `trigger.part_id_length`",
                     asked.join(" and "),
                     ranges.map(mapped).collect::<Vec<_>>().join(" or "),
-                    mapped(0..self.link.map.length()),
+                    mapped(0..map.length()),
                 )
             }
             Exception::ServerDeviceFailure => return None,
@@ -229,9 +230,14 @@ impl Server {
     /// Returns the values that the request reads.
     async fn execute(&self, body: &[u8], peer: IpAddr) -> Result<Vec<u16>, Exception> {
         let Operation { write, read } = Operation::parse(body)?;
-        let map = self.link.map;
-        let read = read.map(|read| self.offsets(&read, 0..map.length())).transpose()?;
         let mut memory = self.memory.lock().await;
+        let settings = self.link.config();
+        let map = settings.register_map();
+        let read = read.map(|read| self.offsets(&read, 0..map.length())).transpose()?;
+        if !map.has_recipes {
+            // The PLC can no longer change it, and it would count again when recipes return.
+            memory.registers[usize::from(RECIPE)] = 0;
+        }
         if let Some((plc, seen)) = &mut memory.plc
             && *plc == peer
         {
@@ -248,7 +254,7 @@ impl Server {
             // The register's initial 0 is not the PLC's word, so a first 1 after it is no edge.
             let signals = PlcSignals { trigger: memory.plc.and(signals.trigger), ..signals };
             // The response waits for this, so no read after a trigger sees the result of the part before.
-            self.link.apply(Input::Signals(signals)).await.ok_or(Exception::ServerDeviceFailure)?;
+            self.link.apply_signals(signals, settings).await.ok_or(Exception::ServerDeviceFailure)?;
         }
         let (mut all, Write { offset, values }) = (memory.registers, map.encode(&self.link.signals.borrow()));
         all[offset.into()..][..values.len()].copy_from_slice(&values);

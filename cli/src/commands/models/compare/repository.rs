@@ -10,6 +10,7 @@ use lineside_client::Client;
 use lineside_distribution::{Manifest, inherited};
 use lineside_member::Inheritance;
 use lineside_node::{LocalVersion, check_version, local_version, repository_versions};
+use lineside_teach_engine::runner::Side;
 use lineside_wire::{MemberRow, ModelName, ModelVersion};
 use tokio::time::{Instant, sleep};
 
@@ -32,15 +33,6 @@ const OF_VERSION: &str = "version/";
 
 /// A version's files by their paths in a manifest.
 type Files = BTreeMap<String, PathBuf>;
-
-/// One side of a comparison.
-pub(super) struct Side {
-    pub(super) repository: PathBuf,
-    /// `version 3`, or the candidate's path.
-    pub(super) description: String,
-    /// The files that it has from the serving version.
-    pub(super) inherited: Vec<String>,
-}
 
 pub(super) struct Repositories<'a> {
     client: &'a Client,
@@ -93,6 +85,26 @@ impl<'a> Repositories<'a> {
             }
         }
         Ok([serving, other])
+    }
+
+    /// Returns a repository with one version, and that version's folder: the files at `path`, or else the cluster's.
+    pub(super) async fn single(
+        &self,
+        folder: &str,
+        (name, version): (&ModelName, Option<ModelVersion>),
+        path: Option<&Path>,
+    ) -> Result<(Side, PathBuf), Failure> {
+        let (version, files) = match path {
+            Some(path) => (ModelVersion(1), read(path, None)?.0),
+            None => self.fetch(name, version).await?,
+        };
+        let description =
+            if path.is_some() { "the taught model".to_owned() } else { format!("{name} version {version}") };
+        let side = Side { repository: self.directory.join(folder), description, inherited: Vec::new() };
+        place(&side.repository, name, version, &files)?;
+        self.add_steps(&side, name, version, None).await?;
+        let folder = side.repository.join(name.as_str()).join(version.to_string());
+        Ok((side, folder))
     }
 
     /// Adds the models of a pipeline's steps, but for `compared`, which is there and must be one of them.
@@ -168,18 +180,6 @@ impl<'a> Repositories<'a> {
     fn local_path(&self, name: &ModelName, version: ModelVersion) -> Option<PathBuf> {
         let versions = repository_versions(self.local.as_ref()?).ok()?;
         Some(versions.iter().find(|found| found.name == *name && found.version == version)?.path())
-    }
-}
-
-impl Side {
-    pub(super) fn unloadable(&self, why: impl std::fmt::Display) -> Failure {
-        let remedy = match &self.inherited[..] {
-            [] => String::new(),
-            names => {
-                format!("it inherits {}: give it a model.toml of its own, or --no-inherit", names.join(", "))
-            }
-        };
-        Failure::new(Exit::Failure, format!("{} does not load", self.description), why, remedy)
     }
 }
 

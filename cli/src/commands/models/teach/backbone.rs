@@ -1,4 +1,5 @@
-//! Finds the backbone's weights: in a given file, in the cache, or on Hugging Face. Only the pinned file is accepted.
+//! Finds the backbone's weights: in a given file, as the web UI got them, in the cache, or on Hugging Face.
+//! Only the pinned file is accepted.
 
 use std::{fs, path::Path};
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// Returns the bytes of the file.
-pub(super) fn read(given: Option<&Path>, format: Format) -> Result<Vec<u8>, Failure> {
+pub(super) fn read(given: Option<&Path>, uploaded: &Path, format: Format) -> Result<Vec<u8>, Failure> {
     let url = Backbone::url();
     let unusable = |path: &Path, why| {
         Failure::new(
@@ -27,6 +28,9 @@ pub(super) fn read(given: Option<&Path>, format: Format) -> Result<Vec<u8>, Fail
     if let Some(path) = given {
         let file = if path.is_dir() { path.join(Backbone::FILE) } else { path.to_owned() };
         return checked(&file).map_err(|why| unusable(&file, why));
+    }
+    if let Ok(bytes) = checked(uploaded) {
+        return Ok(bytes);
     }
     let offline = format!(
         "on any machine, download {url}, and give it with --backbone FILE, or drop it in the web UI."

@@ -6,17 +6,16 @@ use lineside_client::Client;
 use lineside_node::{Opening, Sha256};
 use lineside_records::{Filter, Record, Verdict};
 use lineside_teach::Examples;
+use lineside_teach_engine::{comparison::Report, store::Store};
 use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelVersion, method};
 use serde::Serialize;
 
 use super::{
     super::{
-        compare::{self, Candidate, Comparer, Subject},
+        compare::{Candidate, Comparer, Subject, text::Text},
         push::{Pushed, Upload},
     },
-    TeachArgs,
-    serving::Serving,
-    store::Store,
+    TeachArgs, serving,
 };
 use crate::{
     commands::{connect::members, records::source::Source},
@@ -44,7 +43,7 @@ pub(super) struct Publisher<'a> {
 #[derive(Default, Serialize)]
 pub(super) struct Publication {
     /// For the model, and for each pipeline with it as a step, if it has records that did not teach.
-    comparisons: Vec<compare::Report>,
+    comparisons: Vec<Report>,
     /// Why it needs `--accept`.
     objections: Vec<String>,
     pushed: Option<Pushed>,
@@ -62,7 +61,10 @@ impl Publisher<'_> {
         connect()
             .run(async |client| Box::pin(self.examine(client, &mut publication)).await.map(|()| Exit::Ok))?;
         if format == Format::Table {
-            publication.comparisons.iter().try_for_each(|report| output::data(format_args!("\n{report}")))?;
+            publication
+                .comparisons
+                .iter()
+                .try_for_each(|report| output::data(format_args!("\n{}", Text(report))))?;
         }
         if publication.objections.is_empty() || self.args.accept {
             before_push()?;
@@ -84,7 +86,7 @@ impl Publisher<'_> {
                 .objections
                 .push(format!("it passes bad images that were NOK: {}", output::first(&self.newly_missed)));
         }
-        let Some(serving) = Box::pin(Serving::find(client, name, self.store.work())).await? else {
+        let Some(serving) = Box::pin(serving::find(client, name, self.store.work())).await? else {
             if models(&rows).any(|model| model.name == *name) {
                 found.objections.push(format!(
                     "the cluster has a model {name} that does not serve, and cannot be compared"
@@ -117,11 +119,7 @@ impl Publisher<'_> {
     }
 
     /// `None` if `replayed` has no recorded image that did not teach.
-    async fn compare(
-        &self,
-        client: &Client,
-        replayed: &ModelName,
-    ) -> Result<Option<compare::Report>, Failure> {
+    async fn compare(&self, client: &Client, replayed: &ModelName) -> Result<Option<Report>, Failure> {
         let source = Source::find(client).await?;
         let (mut records, mut more, mut unreachable) = (Vec::<Record>::new(), false, Vec::new());
         for (verdict, limit) in REPLAYED {
@@ -169,7 +167,7 @@ impl Publisher<'_> {
             comparer.add(record, &image, &mut progress).await;
         }
         let report = comparer.map(|comparer| comparer.report(more, Vec::new())).transpose()?;
-        Ok(report.map(compare::Report::of_teaching))
+        Ok(report.map(Report::of_teaching))
     }
 }
 

@@ -3,9 +3,10 @@
 use futures_util::StreamExt as _;
 use lineside_records::{Filter, Record, Verdict};
 use lineside_teach::{Example, IMAGES_MAX, Label, Origin};
+use lineside_teach_engine::store::Store;
 use lineside_wire::ModelName;
 
-use super::{Inputs, TeachArgs, store::Store};
+use super::{Inputs, TeachArgs};
 use crate::{
     commands::records::source::Source,
     exit::{Exit, Failure},

@@ -10,11 +10,15 @@ use crate::{commissioning::Call, methods::Params};
 pub enum CommissioningMethod {
     GetSettings,
     Check,
+    Review,
     Apply,
+    History,
     Remove,
     ListCameras,
     GetTeaching,
     LabelImages,
+    CopyImages,
+    Report,
     Teach,
     Cancel,
     Publish,
@@ -27,6 +31,10 @@ impl CommissioningMethod {
         match self {
             Self::GetSettings => params.read().map(Call::GetSettings),
             Self::Check => params.read().map(Call::Check),
+            Self::Review => params.read().map(Call::Review),
+            Self::History => params.read().map(Call::History),
+            Self::CopyImages => params.read().map(Call::CopyImages),
+            Self::Report => params.read().map(Call::Report),
             Self::Apply => params.read().map(Call::Apply),
             Self::Remove => params.read().map(Call::Remove),
             Self::ListCameras => params.read().map(Call::ListCameras),
@@ -41,6 +49,9 @@ impl CommissioningMethod {
 
 const STATION: Param = needed("station", "Text", "The station's name.");
 
+const RECIPE: Param =
+    optional("recipe", "Count", "The recipe's number; default: 0, for a station without recipes.");
+
 const CHANGE: &[Param] = &[
     needed("settings", "Object", "The keys of a [[stations]] table, without a command or a file."),
     optional("revision", "Text", "For an existing station, that of stations.settings."),
@@ -50,6 +61,13 @@ const CHANGE: &[Param] = &[
         "The camera's password; default: the stored one, while address and member stay.",
     ),
     optional("certificate", "Text", "The camera's certificate as PEM, likewise. An empty text removes it."),
+    optional(
+        "taught",
+        "Object",
+        "By a recipe's number, the id of the taught result that becomes its version.",
+    ),
+    optional("accept", "Flag", "Applies it even if a NOK becomes OK, or there is no finished review."),
+    optional("fresh", "Flag", "Has a review compare anew, on the newest records."),
 ];
 
 const fn of(
@@ -81,6 +99,20 @@ pub(super) const ROWS: &[Row] = &[
         "Validates a station's settings, and returns their TOML; only on a CA host.",
     ),
     of(
+        CommissioningMethod::Review,
+        "stations.review",
+        CHANGE,
+        "StationReview",
+        "Compares a station's settings with what its line runs; call it again while it is running. Only on a CA host.",
+    ),
+    of(
+        CommissioningMethod::History,
+        "stations.history",
+        &[STATION],
+        "StationHistory",
+        "Lists a station's revisions, each with the settings that restore it; only on a CA host.",
+    ),
+    of(
         CommissioningMethod::Apply,
         "stations.apply",
         CHANGE,
@@ -104,7 +136,7 @@ pub(super) const ROWS: &[Row] = &[
     of(
         CommissioningMethod::GetTeaching,
         "teaching.get",
-        &[STATION],
+        &[STATION, RECIPE],
         "Teaching",
         "Returns a station's images at this gateway, the progress of teaching, and its report.",
     ),
@@ -113,6 +145,7 @@ pub(super) const ROWS: &[Row] = &[
         "teaching.label",
         &[
             STATION,
+            RECIPE,
             needed("images", "ImageIds", "The images."),
             needed("label", "NewLabel", "null deletes them."),
         ],
@@ -120,13 +153,43 @@ pub(super) const ROWS: &[Row] = &[
         "Gives images another label, or deletes them.",
     ),
     of(
+        CommissioningMethod::CopyImages,
+        "teaching.copy",
+        &[
+            STATION,
+            needed("from", "Count", "The recipe that has them."),
+            needed("recipe", "Count", "The recipe that gets them."),
+        ],
+        "Done",
+        "Adds the images of one recipe to those of another.",
+    ),
+    of(
+        CommissioningMethod::Report,
+        "teaching.report",
+        &[
+            needed("model", "ModelName", "The model."),
+            optional("version", "ModelVersion", "Default: the newest that serves."),
+        ],
+        "TeachingReport",
+        "Returns the report of a taught version that serves, and its threshold.",
+    ),
+    of(
         CommissioningMethod::Teach,
         "teaching.start",
         &[
             STATION,
+            RECIPE,
             needed("model", "ModelName", "The name that the model will have."),
-            optional("region", "Edges", "Empty for the whole image; default: the station's region."),
+            optional("region", "Edges", "Empty for the whole image; default: the recipe's region."),
             optional("size", "Count", "As --size of `lineside models teach`."),
+            optional("surface", "Flag", "The surface check; default: as it serves, or on."),
+            optional("colour", "Flag", "The colour check; default: as it serves, or on."),
+            optional(
+                "presence",
+                "Flag",
+                "The presence check; default: as it serves, or on in a fixed position.",
+            ),
+            optional("keep_odd", "Flag", "Also teaches the good images that lie far from all others."),
         ],
         "Done",
         "Starts teaching a model from a station's images, in a child process of this gateway.",
@@ -137,6 +200,7 @@ pub(super) const ROWS: &[Row] = &[
         "teaching.publish",
         &[
             STATION,
+            RECIPE,
             optional("threshold", "Number", "A higher score fails; default: 0.5."),
             optional("replace", "Flag", "Needed if the cluster has a model of this name."),
         ],

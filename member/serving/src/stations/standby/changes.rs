@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use lineside_disk::FileWorker;
 use lineside_member_config::Config;
-use lineside_member_control::models::{Need, PieceServer};
+use lineside_member_control::models::{Follower, Need, PieceServer};
 use lineside_mesh::{Incoming, Served};
 use lineside_station::StationConfig;
 use lineside_wire::{
@@ -48,8 +48,25 @@ pub fn serve_model_change(directory: Arc<Directory>, pieces: Arc<PieceServer>, c
                 });
             }
         }
-        Box::pin(pieces.serve_later(call, needs)).await;
+        let followers = followers(&directory.config(), &name);
+        Box::pin(pieces.serve_later(call, needs, followers)).await;
     }))
+}
+
+fn followers(config: &Config, model: &ModelName) -> Vec<Follower> {
+    let mut found = Vec::new();
+    for station in &config.stations {
+        for (number, recipe) in station.all_recipes() {
+            if recipe.model == model.as_str() && recipe.version.is_none() {
+                let of = if number == 0 { String::new() } else { format!("recipe {number} of ") };
+                found.push(Follower {
+                    name: format!("{of}the station {}", station.name),
+                    region: recipe.region,
+                });
+            }
+        }
+    }
+    found
 }
 
 impl Directory {
@@ -95,7 +112,7 @@ impl Directory {
     }
 
     /// Checks what any member can know of a change. `after` has the settings with the routes.
-    pub(crate) async fn check_members(
+    pub async fn check_members(
         &self,
         before: Option<&StationConfig>,
         after: Option<(&StationConfig, &Config)>,

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lineside_gateway::{stations::OF_STANDBY, time::unix_ms};
 use lineside_member_config::Config;
 use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, Status, TriggerConfig};
-use lineside_wire::{ModelName, wall_clock};
+use lineside_wire::{ModelName, ModelVersion, wall_clock};
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -127,7 +127,7 @@ impl Directory {
         let mut pairs = self.pairs();
         let (takeover, hasher) = match pairs.remove(&name) {
             Some(before) => (before.takeover, before.hasher),
-            None => (Takeover::new(mode(config), names, Instant::now()), Hasher::default()),
+            None => (Takeover::new(mode(&config), names, Instant::now()), Hasher::default()),
         };
         let mut pair = Pair { takeover, handle, tally, hasher };
         self.step(&mut pair);
@@ -137,7 +137,10 @@ impl Directory {
     /// The hash that a station's next settings will have here, or 0.
     pub(crate) fn next_hash(&self, next: &Config, name: &str) -> u32 {
         let Some(station) = next.stations.iter().find(|station| station.name == name) else { return 0 };
-        Hasher::default().update(next.judging(station), |model| self.fingerprint(model)).0.unwrap_or(0)
+        Hasher::default()
+            .update(next.judging(station), |model| self.fingerprints(station, model))
+            .0
+            .unwrap_or(0)
     }
 
     /// This member's heartbeat, after an order.
@@ -217,7 +220,7 @@ impl Directory {
     fn step(&self, pair: &mut Pair) {
         let Pair { takeover, handle, tally, hasher } = pair;
         let (config, own, status, now) = (self.config(), handle.config(), handle.status(), Instant::now());
-        let (hash, of_models) = hasher.update(config.judging(own), |model| self.fingerprint(model));
+        let (hash, of_models) = hasher.update(config.judging(&own), |model| self.fingerprints(&own, model));
         let running =
             handle.pair().filter(|side| side.has_changed().is_ok()).map(|side| side.borrow().clone());
         let PairStatus { is_active, problem, cause } = running.unwrap_or_else(|| PairStatus {
@@ -252,10 +255,20 @@ impl Directory {
     }
 
     /// What this member's own node would judge by. Another node may be lost with the active member.
-    fn fingerprint(&self, model: &str) -> Result<String, String> {
+    fn fingerprints(&self, station: &StationConfig, model: &str) -> Result<String, String> {
+        let recipes = station.all_recipes().into_values().filter(|recipe| recipe.model == model);
+        let mut versions = BTreeSet::from_iter(recipes.map(|recipe| recipe.version));
+        // A route's target is in no recipe.
+        if versions.is_empty() {
+            versions.insert(None);
+        }
+        versions.into_iter().map(|version| self.fingerprint(model, version)).collect()
+    }
+
+    pub(crate) fn fingerprint(&self, model: &str, version: Option<u64>) -> Result<String, String> {
         let node = self.node.as_ref().ok_or("it runs no models")?;
         let name = model.parse::<ModelName>().map_err(|error| error.to_string())?;
-        node.fingerprint(&name).map_err(|fault| fault.message)
+        node.fingerprint(&name, version.map(ModelVersion)).map_err(|fault| fault.message)
     }
 }
 

@@ -125,7 +125,9 @@ impl Session for Echo {
 /// A region of one endless noisy image, as a PNG or BMP file.
 fn file([left, top, right, bottom]: Region, channels: u32, is_bmp: bool) -> Vec<u8> {
     let byte = |x: u32, y: u32| ((x * 7919 + y * 104_729).wrapping_mul(2_654_435_761) >> 24) as u8;
-    let row = |y| (left * channels..right * channels).map(move |x| byte(x, y));
+    // Transparency that varies would give a warning for the image, but not for each crop.
+    let sample = move |x: u32, y: u32| if channels == 4 && x % 4 == 3 { 77 } else { byte(x, y) };
+    let row = |y| (left * channels..right * channels).map(move |x| sample(x, y));
     let bytes: Vec<u8> = (top..bottom).flat_map(row).collect();
     encode([right - left, bottom - top], channels, &bytes, is_bmp)
 }

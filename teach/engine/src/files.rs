@@ -7,41 +7,40 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lineside_teach::{Report, THRESHOLD, graphs};
+use lineside_teach::{Earlier, Report, THRESHOLD, graphs};
 use lineside_wire::{ModelName, ModelVersion, teaching::REPORT_FILE};
 use toml::Value;
 
-use super::{
-    super::{hub::free_path, limits::Section},
-    serving::Serving,
+use crate::{
+    Error,
+    image_limits::Section,
+    serving::{REPORT_JSON, Serving, read_report},
     store::unwritable,
 };
-use crate::{exit::Failure, output};
 
 /// A node that runs as another user must be able to read them.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
 
+/// Names that show a model's directory to be a version itself, so that no other version can be put into it.
+const UNVERSIONED: [&str; 4] = ["onnx", "model.onnx", "model.gguf", "genai_config.json"];
+
 /// The files of a version.
-pub(super) struct Version<'a> {
-    pub(super) model: Vec<u8>,
-    pub(super) settings: String,
-    pub(super) report: &'a Report,
+pub struct Version<'a> {
+    pub model: Vec<u8>,
+    pub settings: String,
+    pub report: &'a Report,
 }
 
 impl Version<'_> {
     /// Writes it into a repository as the model's next version, whole or not at all.
-    pub(super) fn write(
-        self,
-        repository: &Path,
-        name: &ModelName,
-    ) -> Result<(ModelVersion, PathBuf), Failure> {
+    pub fn write(self, repository: &Path, name: &ModelName) -> Result<(ModelVersion, PathBuf), Error> {
         let (version, folder) = next_version(repository, name)?;
         let files = [
             ("model.onnx", self.model),
             ("model.toml", self.settings.into_bytes()),
             (REPORT_FILE, self.report.to_string().into_bytes()),
-            ("report.json", serde_json::to_vec_pretty(self.report).expect("a report has only text keys")),
+            (REPORT_JSON, serde_json::to_vec_pretty(self.report).expect("a report has only text keys")),
         ];
         let write = || {
             let model = repository.join(name.as_str());
@@ -60,7 +59,7 @@ impl Version<'_> {
 }
 
 /// The number after the model's highest version in a repository, and its directory.
-pub(super) fn next_version(repository: &Path, name: &ModelName) -> Result<(ModelVersion, PathBuf), Failure> {
+pub fn next_version(repository: &Path, name: &ModelName) -> Result<(ModelVersion, PathBuf), Error> {
     // A repository that does not exist yet has no versions. One that cannot be read cannot be written either.
     let versions = lineside_node::repository_versions(repository).unwrap_or_default();
     let highest = versions.iter().filter(|found| found.name == *name).map(|found| found.version.0).max();
@@ -68,22 +67,40 @@ pub(super) fn next_version(repository: &Path, name: &ModelName) -> Result<(Model
     Ok((version, free_path(&repository.join(name.as_str()), Some(version))?))
 }
 
+/// The place of a version in a model's directory, or that directory itself, if it is not in use.
+pub fn free_path(model: &Path, version: Option<ModelVersion>) -> Result<PathBuf, Error> {
+    let path = version.map_or_else(|| model.to_owned(), |version| model.join(version.to_string()));
+    let (why, remedy) = if path.exists() {
+        ("it already exists", "give another --name, --version or --to".to_owned())
+    } else if UNVERSIONED.iter().any(|name| model.join(name).exists()) {
+        (
+            "the model there has no version directories",
+            format!("move its files into {}/1 first", model.display()),
+        )
+    } else {
+        return Ok(path);
+    };
+    Err(Error::new(format!("cannot write {}", path.display()), why, remedy))
+}
+
+/// The report of a model's highest version in a repository, if that has one.
+pub fn last_report(repository: &Path, name: &ModelName) -> Result<Option<Earlier>, Error> {
+    let (ModelVersion(next), folder) = next_version(repository, name)?;
+    read_report(&folder.with_file_name((next - 1).to_string()).join(REPORT_JSON))
+}
+
 /// The text of `model.toml`. It keeps the serving version's words for the verdict, which stations compare, and of a taught
 /// one all settings outside `[predict]`.
-pub(super) fn settings(limits: Option<&Section>, serving: Option<&Serving>) -> String {
+pub fn settings(limits: Option<&Section>, bit_depth: Option<u8>, serving: Option<&Serving>) -> String {
     let mut kept = serving.map(|serving| serving.settings.clone()).unwrap_or_default();
-    let earlier = kept.remove("predict").and_then(|predict| predict.get("threshold")?.as_float());
-    if let Some(earlier) = earlier.filter(|earlier| *earlier != f64::from(THRESHOLD)) {
-        output::note(format_args!(
-            "warning: the serving version's threshold {earlier} is not kept, because the scores have a new scale"
-        ));
-    }
+    kept.remove("predict");
     let [pass, fail] = match serving.map(|serving| &serving.verdicts[..]) {
         Some([pass, fail]) => [pass.as_str(), fail],
         Some(_) | None => ["OK", "NOK"],
     }
     .map(Value::from);
     let (score, heatmap) = (graphs::SCORE, graphs::HEATMAP);
+    let bit_depth = bit_depth.map(|bits| format!("bit_depth = {bits}\n")).unwrap_or_default();
     let predict = format!(
         r#"[predict]
 # A higher score fails. {REPORT_FILE} has the errors at other thresholds.
@@ -93,7 +110,7 @@ output = "{score}"
 heatmap_output = "{heatmap}"
 resize = "stretch"
 filter = "bilinear"
-
+{bit_depth}
 [predict.verdict]
 pass = {pass}
 fail = {fail}
@@ -112,7 +129,7 @@ mod tests {
         let before = "instances = 1\n[rollout]\nshare = 0.1\n[predict]\nsize = [8, 8]\n";
         let verdicts = ["gut", "\"schlecht\"\n"].map(str::to_owned).into();
         let serving = Serving { verdicts, settings: before.parse().unwrap(), ..Serving::default() };
-        let after: toml::Table = settings(None, Some(&serving)).parse().unwrap();
+        let after: toml::Table = settings(None, None, Some(&serving)).parse().unwrap();
         assert_eq!(
             (&after["instances"], &after["rollout"]),
             (&serving.settings["instances"], &serving.settings["rollout"])

@@ -19,13 +19,7 @@ use lineside_member_control::{
     authority::ca_worker::CaHandle,
     pushed_settings::{SettingsRpc, push::SettingsPush},
 };
-use lineside_mesh::{CallFailure, Destination, Outbound};
-use lineside_wire::{Fault, FaultCode, MemberRow, SettingsStep, decode_part};
-use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
-
-use super::rejected;
-use crate::{
+use lineside_member_serving::{
     rpc::service::MemberService,
     stations::{
         Directory,
@@ -34,12 +28,19 @@ use crate::{
         problems,
     },
 };
+use lineside_mesh::{CallFailure, Destination, Outbound};
+use lineside_station::StationConfig;
+use lineside_wire::{Fault, FaultCode, MemberRow, SettingsRevision, SettingsStep, decode_part};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use super::rejected;
 
 /// Longest wait for a member to test or list cameras.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Longest wait for the other gateways' stations.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one administrator's connection is used. Aiming a camera asks several times a second.
 const ADMIN_LIFETIME: Duration = Duration::from_secs(300);
@@ -58,11 +59,11 @@ pub(super) struct Stations {
 }
 
 /// A change that is within an engineer's right.
-struct Checked {
-    draft: Draft,
+pub(super) struct Checked {
+    pub(super) draft: Draft,
     /// The new password and certificate.
     secrets: [Option<Secret>; 2],
-    previous: Option<Keys>,
+    pub(super) previous: Option<Keys>,
 }
 
 impl Stations {
@@ -105,10 +106,9 @@ impl Stations {
         Ok(response.failure.map_or(Ok(image), Err))
     }
 
-    pub(super) async fn check(&self, change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
-        self.authority(engineer).await?;
-        let Checked { draft, .. } = self.validate(change).await?;
-        Ok(json!({"toml": draft.text, "revision": null, "warnings": self.warnings(&draft)}))
+    /// All revisions that this member has, oldest first.
+    pub(super) async fn revisions(&self) -> Result<Vec<SettingsRevision>, Fault> {
+        self.settings.history().await
     }
 
     pub(super) async fn apply(&self, change: StationChange, engineer: &Engineer) -> Result<Value, Fault> {
@@ -144,7 +144,7 @@ impl Stations {
             unused.retain(|file| !members.contains(&member) || !draft.files.contains(&Some(file.clone())));
             warnings.extend(self.delete(ca, member, unused).await);
         }
-        warnings.extend(self.warnings(&draft));
+        warnings.extend(self.warnings(&draft.config));
         Ok(json!({"toml": draft.text, "revision": revision, "warnings": warnings}))
     }
 
@@ -168,7 +168,7 @@ impl Stations {
     }
 
     /// The CA, if its key is here and open to this engineer.
-    async fn authority(&self, engineer: &Engineer) -> Result<&CaHandle, Fault> {
+    pub(super) async fn authority(&self, engineer: &Engineer) -> Result<&CaHandle, Fault> {
         let denied = |text: String| Err(Fault::new(FaultCode::PermissionDenied, text));
         let locked = "the CA key has a passphrase, and signs no settings without it";
         if self.ca.is_open() {
@@ -255,7 +255,7 @@ impl Stations {
         })
     }
 
-    async fn validate(&self, change: StationChange) -> Result<Checked, Fault> {
+    pub(super) async fn validate(&self, change: StationChange) -> Result<Checked, Fault> {
         let previous = self.current(name_of(&change.settings), change.revision.as_deref()).await?;
         let checked = self.draft(change, previous)?;
         let (station, roster) = (&checked.draft.config, self.directory.cluster_state.roster());
@@ -276,20 +276,16 @@ impl Stations {
     }
 
     /// What would keep the station from giving verdicts, or make them doubtful.
-    fn warnings(&self, Draft { config, .. }: &Draft) -> Vec<String> {
+    pub(super) fn warnings(&self, config: &StationConfig) -> Vec<String> {
         let roster = self.directory.cluster_state.roster();
-        let problem =
-            |name| problems::of_model(config, name, roster.models(), self.shared.routing.covers(name));
-        config
-            .models()
-            .into_iter()
-            .filter_map(problem)
-            .chain(problems::changed_regions(config, roster.models()))
-            .collect()
+        let mut warnings =
+            problems::of_models(config, roster.models(), |name| self.shared.routing.covers(name));
+        warnings.extend(problems::changed_regions(config, roster.models()));
+        warnings
     }
 
     /// Pushes a text that restarts no member. Returns its revision, and warnings.
-    async fn push(
+    pub(super) async fn push(
         &self,
         ca: &CaHandle,
         text: &str,

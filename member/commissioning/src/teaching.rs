@@ -1,20 +1,22 @@
-//! Teaches one model at a time from a station's images, and pushes it with the threshold that its engineer chooses.
+//! Teaches one model at a time from a recipe's images, and pushes the result when that is asked for.
 
 use std::{
     fs, io,
-    path::Path,
+    path::{Path, absolute},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 use lineside_disk::FileWorker;
 use lineside_gateway::{
-    ModelUpload as _, PushOptions,
-    commissioning::{Engineer, Label, Labelling, PublishParams, TeachParams},
+    ModelUpload as _, PushOptions, PushedModel,
+    commissioning::{CopyParams, Engineer, Label, Labelling, OfRecipe, PublishParams, TeachParams},
 };
+use lineside_member_serving::{gateway::upload::Upload, stations::Directory};
 use lineside_node::Sha256;
-use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, THRESHOLD};
-use lineside_wire::{Fault, FaultCode, teaching::REPORT_FILE};
+use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, Switches, THRESHOLD};
+use lineside_teach_engine::serving::REPORT_JSON;
+use lineside_wire::{Fault, FaultCode, ModelName, teaching::REPORT_FILE};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -22,11 +24,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     child::{self, Job, Progress},
     images::{self, ImageSet, invalid},
+    plan::Taught,
     rejected,
 };
-use crate::{gateway::upload::Upload, stations::Directory};
-
-const REPORT_JSON: &str = "report.json";
 
 pub(super) struct Teaching {
     directory: Arc<Directory>,
@@ -38,8 +38,8 @@ pub(super) struct Teaching {
 #[derive(Default)]
 struct State {
     running: Option<Run>,
-    /// The station whose run was the last to fail, and why.
-    failure: Option<(String, String)>,
+    /// The recipe whose run was the last to fail, and why.
+    failure: Option<(OfRecipe, String)>,
 }
 
 #[derive(Clone)]
@@ -62,14 +62,17 @@ impl Teaching {
             let Some(Run { job, cancel, ended, .. }) = self.lock().running.clone() else { continue };
             let outcome = cancel.run_until_cancelled(Box::pin(self.teach(&job))).await;
             let error = outcome.and_then(Result::err).map(|fault| fault.message);
-            tracing::info!(station = job.station, error, "teaching has ended");
-            *self.lock() = State { running: None, failure: error.map(|error| (job.station, error)) };
+            if let Err(fault) = self.with(&job.of, ImageSet::end_run).await {
+                tracing::warn!(error = fault.message, "the end of teaching cannot be noted");
+            }
+            tracing::info!(station = job.of.station, error, "teaching has ended");
+            *self.lock() = State { running: None, failure: error.map(|error| (job.of, error)) };
             ended.cancel();
         }
     }
 
     async fn teach(&self, job: &Job) -> Result<(), Fault> {
-        self.with(&job.station, ImageSet::clear_work).await?;
+        self.with(&job.of, ImageSet::begin_run).await?;
         let report = |progress| {
             if let Some(run) = &mut self.lock().running {
                 run.progress = progress;
@@ -78,13 +81,17 @@ impl Teaching {
         child::teach(job, &self.directory.config(), report)
             .await
             .map_err(|error| rejected(error.to_string()))?;
-        self.with(&job.station, ImageSet::keep_work).await
+        self.with(&job.of, ImageSet::keep_work).await
     }
 
     pub(super) async fn start(&self, params: TeachParams, engineer: &Engineer) -> Result<(), Fault> {
-        let TeachParams { station, model, region, size } = params;
+        let TeachParams { station, recipe, model, region, size, surface, colour, presence, keep_odd } =
+            params;
         let config = self.directory.config();
-        let own = || config.stations.iter().find(|known| known.name == station)?.region;
+        let own = || {
+            let known = config.stations.iter().find(|known| known.name == station)?;
+            known.recipe((recipe > 0).then_some(recipe)).map_or(known.region, |recipe| recipe.region)
+        };
         let region = match region.as_deref() {
             None => own(),
             Some([]) => None,
@@ -97,9 +104,8 @@ impl Teaching {
         if size.is_some_and(|size| !SIZES.contains(&size)) {
             return Err(rejected(format!("size must be from {} to {}", SIZES.start(), SIZES.end())));
         }
-        let backbone = images::backbone(&config.data_dir());
-        let (images, all, has_backbone) =
-            self.with(&station, move |set| Ok((set.clone(), set.list()?, backbone.is_file()))).await?;
+        let of = OfRecipe { station, recipe };
+        let (images, all) = self.with(&of, |set| Ok((set.clone(), set.list()?))).await?;
         let good = all.iter().filter(|image| image.label == Label::Good).count();
         if good < GOOD_MIN {
             return Err(rejected(format!(
@@ -110,13 +116,13 @@ impl Teaching {
         if let Some(Run { job, .. }) = &state.running {
             let text = format!(
                 "this machine is teaching for the station {}: wait for it, or cancel it",
-                job.station
+                job.of.station
             );
             return Err(Fault::new(FaultCode::Busy, text));
         }
-        tracing::info!(station, %model, by = engineer.name, "teaching started");
-        let job =
-            Job { station, images, model, region, size, has_bad_images: good < all.len(), has_backbone };
+        tracing::info!(station = of.station, recipe, %model, by = engineer.name, "teaching started");
+        let (switches, has_bad_images) = (Switches { surface, colour, presence }, good < all.len());
+        let job = Job { of, images, model, region, size, switches, keep_odd, has_bad_images };
         let (progress, cancel, ended) = Default::default();
         *state = State { running: Some(Run { job, progress, cancel, ended }), failure: None };
         self.started.notify_one();
@@ -124,7 +130,7 @@ impl Teaching {
     }
 
     pub(super) async fn cancel(&self, station: &str) -> Result<(), Fault> {
-        let run = self.lock().running.clone().filter(|run| run.job.station == station);
+        let run = self.lock().running.clone().filter(|run| run.job.of.station == station);
         let Run { cancel, ended, .. } =
             run.ok_or_else(|| rejected("nothing is being taught for this station"))?;
         cancel.cancel();
@@ -132,44 +138,79 @@ impl Teaching {
         Ok(())
     }
 
-    pub(super) async fn state(&self, station: &str) -> Result<Value, Fault> {
+    pub(super) async fn state(&self, of: &OfRecipe) -> Result<Value, Fault> {
         // Before the files, so that a run which has ended has its result.
         let (running, error) = {
             let State { running, failure } = &*self.lock();
             let progress = |run: &Run| {
                 let mut progress = json!(run.progress);
-                progress["station"] = run.job.station.as_str().into();
+                progress["station"] = run.job.of.station.as_str().into();
+                progress["recipe"] = run.job.of.recipe.into();
                 progress
             };
-            (
-                running.as_ref().map(progress),
-                failure.clone().filter(|(own, _)| own == station).map(|(_, why)| why),
-            )
+            (running.as_ref().map(progress), failure.clone().filter(|(own, _)| own == of).map(|(_, why)| why))
         };
         let read = |set: &ImageSet| {
             let images =
                 Vec::from_iter(set.list()?.iter().map(|image| json!({"id": image.id, "label": image.label})));
-            let taught = set.taught()?.map(|(model, folder)| summary(model.as_str(), &folder)).transpose()?;
-            Ok((images, taught))
+            let taught = set
+                .taught()?
+                .map(|(model, folder)| summary(model.as_str(), &folder.join(REPORT_JSON)))
+                .transpose()?;
+            Ok((images, taught, set.records()?, set.has_open_run()?))
         };
-        let (images, taught) = self.with(station, read).await?;
-        Ok(
-            json!({"images": images, "running": running, "error": error, "taught": taught, "backbone_url": Backbone::url()}),
-        )
+        let was_idle = self.check_idle(of).is_ok();
+        let (images, taught, records, has_open_run) = self.with(of, read).await?;
+        let is_interrupted = has_open_run && was_idle && self.check_idle(of).is_ok();
+        let mut unassigned = 0;
+        if of.recipe > 0 {
+            unassigned = self.with(&OfRecipe { recipe: 0, ..of.clone() }, ImageSet::list).await?.len();
+        }
+        Ok(json!({
+            "images": images, "running": running, "error": error, "taught": taught, "backbone_url": Backbone::url(),
+            "interrupted": is_interrupted, "records": records, "unassigned": unassigned,
+        }))
     }
 
-    pub(super) async fn add_image(&self, station: &str, label: Label, file: Bytes) -> Result<String, Fault> {
-        self.check_idle(station)?;
-        self.with(station, move |set| set.add(label, &file)).await
+    /// The last result of a recipe.
+    pub(super) async fn taught(&self, of: &OfRecipe) -> Result<Option<Taught>, Fault> {
+        let read = |set: &ImageSet| set.taught()?.map(|(model, folder)| taught(&model, &folder)).transpose();
+        self.with(of, read).await
     }
 
-    pub(super) async fn image(&self, station: &str, id: String) -> Result<Option<Bytes>, Fault> {
-        self.with(station, move |set| set.read(&id)).await
+    pub(super) async fn add_image(
+        &self,
+        of: &OfRecipe,
+        label: Label,
+        record: Option<String>,
+        file: Bytes,
+    ) -> Result<String, Fault> {
+        self.check_idle(of)?;
+        let add = move |set: &ImageSet| {
+            let id = set.add(label, &file)?;
+            record.map_or(Ok(()), |record| set.note_records([(record, label)])).map(|()| id)
+        };
+        self.with(of, add).await
     }
 
-    pub(super) async fn label(&self, Labelling { station, images, label }: Labelling) -> Result<(), Fault> {
-        self.check_idle(&station)?;
-        self.with(&station, move |set| set.label(&images, label)).await
+    pub(super) async fn image(&self, of: &OfRecipe, id: String) -> Result<Option<Bytes>, Fault> {
+        self.with(of, move |set| set.read(&id)).await
+    }
+
+    pub(super) async fn label(
+        &self,
+        Labelling { station, recipe, images, label }: Labelling,
+    ) -> Result<(), Fault> {
+        let of = OfRecipe { station, recipe };
+        self.check_idle(&of)?;
+        self.with(&of, move |set| set.label(&images, label)).await
+    }
+
+    pub(super) async fn copy(&self, CopyParams { station, from, recipe }: CopyParams) -> Result<(), Fault> {
+        let of = OfRecipe { station, recipe };
+        self.check_idle(&of)?;
+        let source = self.with(&OfRecipe { recipe: from, ..of.clone() }, |set| Ok(set.clone())).await?;
+        self.with(&of, move |set| set.add_all(&source)).await
     }
 
     pub(super) async fn put_backbone(&self, file: Bytes) -> Result<(), Fault> {
@@ -184,29 +225,43 @@ impl Teaching {
     }
 
     pub(super) async fn publish(&self, params: PublishParams, engineer: &Engineer) -> Result<Value, Fault> {
-        let PublishParams { station, threshold, replace } = params;
+        let PublishParams { station, recipe, threshold, replace } = params;
         let threshold = threshold.unwrap_or(THRESHOLD.into());
         // At 1 every part would pass.
         if !(0.001..=0.999).contains(&threshold) {
             return Err(rejected("threshold must be from 0.001 to 0.999"));
         }
-        let read = |set: &ImageSet| {
-            let (model, folder) =
-                set.taught()?.ok_or_else(|| invalid("nothing was taught for this station yet"))?;
-            let text = |name| fs::read_to_string(folder.join(name));
-            Ok((
-                model,
-                fs::read(folder.join("model.onnx"))?,
-                [text("model.toml")?, text(REPORT_FILE)?, text(REPORT_JSON)?],
-            ))
-        };
-        let (model, graph, [settings, report, report_json]) = self.with(&station, read).await?;
-        let Directory { cluster_state, mesh, .. } = &*self.directory;
-        if !replace && cluster_state.roster().models().iter().any(|known| known.name == model) {
+        let taught = self.taught(&OfRecipe { station, recipe }).await?;
+        let taught = taught.ok_or_else(|| rejected("nothing was taught for this station yet"))?;
+        let model = &taught.model;
+        if !replace && self.directory.cluster_state.roster().models().iter().any(|known| known.name == *model)
+        {
             return Err(rejected(format!(
                 "the cluster has a model {model}: confirm with replace that this one takes over"
             )));
         }
+        let pushed = Box::pin(self.push(&taught, threshold, engineer)).await?;
+        Ok(json!({"model": pushed.name, "version": pushed.version}))
+    }
+
+    /// Pushes a result as its model's next version.
+    pub(super) async fn push(
+        &self,
+        taught: &Taught,
+        threshold: f64,
+        engineer: &Engineer,
+    ) -> Result<PushedModel, Fault> {
+        let Taught { model, folder, id, .. } = taught.clone();
+        let read = move || {
+            let (graph, text) =
+                (fs::read(folder.join("model.onnx"))?, |name: &str| fs::read_to_string(folder.join(name)));
+            if Sha256::of(&graph) != id {
+                return Err(invalid("the recipe was taught again in the meantime: review the new result"));
+            }
+            Ok((graph, [text("model.toml")?, text(REPORT_FILE)?, text(REPORT_JSON)?]))
+        };
+        let (graph, [settings, report, report_json]) = self.on_disk(read).await?;
+        let Directory { cluster_state, mesh, .. } = &*self.directory;
         let settings = with_threshold(&settings, threshold)
             .ok_or_else(|| rejected("its model.toml was edited: teach again"))?;
         let report = format!("It was pushed with the threshold {threshold}.\n{report}");
@@ -219,13 +274,12 @@ impl Teaching {
         for piece in graph.chunks(1 << 20) {
             upload.write(Bytes::copy_from_slice(piece)).await?;
         }
-        let pushed = Box::new(upload).finish(PushOptions { inherit: false, force: false }).await?;
-        Ok(json!({"model": pushed.name, "version": pushed.version}))
+        Box::new(upload).finish(PushOptions { inherit: false, force: false }).await
     }
 
     /// The child reads the images from where they are.
-    fn check_idle(&self, station: &str) -> Result<(), Fault> {
-        if self.lock().running.as_ref().is_some_and(|run| run.job.station == station) {
+    fn check_idle(&self, of: &OfRecipe) -> Result<(), Fault> {
+        if self.lock().running.as_ref().is_some_and(|run| run.job.of == *of) {
             return Err(rejected("these images are being taught from: wait for that, or cancel it"));
         }
         Ok(())
@@ -233,16 +287,16 @@ impl Teaching {
 
     async fn with<T: Send + 'static>(
         &self,
-        station: &str,
+        of: &OfRecipe,
         work: impl FnOnce(&ImageSet) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Fault> {
-        let set = ImageSet::of(&self.directory.config().data_dir(), station);
+        let set = ImageSet::of(&self.directory.config().data_dir(), of);
         let set =
             set.ok_or_else(|| rejected("a station's name has 1 to 48 letters, digits, '-', '_' or '.'"))?;
         self.on_disk(move || work(&set)).await
     }
 
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, Fault> {
@@ -266,19 +320,38 @@ impl Teaching {
     }
 }
 
+fn taught(model: &ModelName, folder: &Path) -> io::Result<Taught> {
+    let (summary, folder) = (summary(model.as_str(), &folder.join(REPORT_JSON))?, absolute(folder)?);
+    Ok(Taught {
+        id: summary["id"].as_str().unwrap_or_default().to_owned(),
+        model: model.clone(),
+        region: serde_json::from_value(summary["region"].clone())?,
+        part_ms: summary["part_ms"].as_f64(),
+        folder,
+    })
+}
+
 /// What an engineer needs of a model's report to choose its threshold.
-fn summary(model: &str, folder: &Path) -> io::Result<Value> {
-    let report: Value = serde_json::from_slice(&fs::read(folder.join(REPORT_JSON))?)?;
+pub(super) fn summary(model: &str, report: &Path) -> io::Result<Value> {
+    let report: Value = serde_json::from_slice(&fs::read(report)?)?;
     let list = |key: &str| report[key].as_array().into_iter().flatten();
     let scores =
         |key| Vec::from_iter(list(key).map(|image| json!({"id": image["sha256"], "score": image["score"]})));
+    let odd = Vec::from_iter(list("odd").map(|image| json!({"id": image["sha256"], "kept": image["kept"]})));
     let left_out = list("left_out")
+        .filter(|image| list("odd").all(|odd| odd["name"] != image["name"]))
         .map(|image| format!("An image is left out: {}.", image["reason"].as_str().unwrap_or_default()));
     Ok(json!({
+        "id": report["model_sha256"],
         "model": model,
         "region": report["station_region"],
         "good": scores("good"),
         "bad": scores("bad"),
+        // A result of 0.4.0 may still wait to be published.
+        "checks": report.get("checks").cloned().unwrap_or_else(|| json!(["surface"])),
+        "fixed_position": report["fixed_position"] == true,
+        "odd": odd,
+        "changes": report["changes"],
         "patch_pixels": report["patch_pixels"],
         "part_ms": report["part_ms"],
         "near_duplicates": list("near_duplicates").count(),

@@ -20,39 +20,40 @@ use lineside_node::Sha256;
 use lineside_teach::Example;
 use serde::{Deserialize, Serialize};
 
-use super::learn::Framing;
-use crate::{
-    exit::{Exit, Failure},
-    output::Progress,
-};
+use crate::{Error, Progress, learn::Framing};
 
 /// Largest image file: the most that a request can carry.
-pub(super) const IMAGE_BYTES_MAX: u64 = 64 << 20;
+pub const IMAGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Largest file of a set: 2,000 images with the longest paths.
 const SET_BYTES_MAX: u64 = 16 << 20;
 
 const FORMAT: u32 = 1;
 
+/// Where a backbone is that was uploaded in the web UI. No station has such a name.
+pub fn uploaded_backbone(data_dir: &Path) -> PathBuf {
+    data_dir.join("commissioning/.backbone")
+}
+
 /// Images show a plant's parts.
 const FILE_MODE: u32 = 0o600;
 
 /// What taught one model.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TeachingSet {
+pub struct TeachingSet {
     format: u32,
-    pub(super) framing: Framing,
-    pub(super) images: Vec<Example>,
+    pub framing: Framing,
+    pub images: Vec<Example>,
 }
 
 impl TeachingSet {
-    pub(super) const fn new(framing: Framing, images: Vec<Example>) -> Self {
+    pub const fn new(framing: Framing, images: Vec<Example>) -> Self {
         Self { format: FORMAT, framing, images }
     }
 }
 
 /// The directory, locked for one command.
-pub(super) struct Store {
+pub struct Store {
     directory: PathBuf,
     work: PathBuf,
     _lock: File,
@@ -60,7 +61,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Waits until no other command teaches.
-    pub(super) fn open(data_dir: &Path, progress: &mut Progress) -> Result<Self, Failure> {
+    pub fn open(data_dir: &Path, progress: &mut Progress) -> Result<Self, Error> {
         let directory = data_dir.join("teaching");
         let mut open = || {
             lineside_disk::make_private_subdirectory(&directory)?;
@@ -80,12 +81,12 @@ impl Store {
     }
 
     /// A directory that is emptied at the end.
-    pub(super) fn work(&self) -> &Path {
+    pub fn work(&self) -> &Path {
         &self.work
     }
 
     /// Copies an image, and returns its hash. It stays only if a set that has it is saved.
-    pub(super) fn put(&self, image: &[u8]) -> Result<String, Failure> {
+    pub fn put(&self, image: &[u8]) -> Result<String, Error> {
         let sha256 = Sha256::of(image);
         let path = self.directory.join("images").join(&sha256);
         if !path.exists() {
@@ -95,7 +96,7 @@ impl Store {
     }
 
     /// Reads an image, or says why it cannot.
-    pub(super) fn image(&self, example: &Example) -> Result<Bytes, String> {
+    pub fn image(&self, example: &Example) -> Result<Bytes, String> {
         let path = self.directory.join("images").join(checked(&example.sha256)?);
         match lineside_disk::read(&path, IMAGE_BYTES_MAX) {
             Ok(image) => image.map(Bytes::from).ok_or_else(|| "its copy has been deleted".to_owned()),
@@ -103,14 +104,14 @@ impl Store {
         }
     }
 
-    pub(super) fn save(&self, model_sha256: &str, set: &TeachingSet) -> Result<(), Failure> {
+    pub fn save(&self, model_sha256: &str, set: &TeachingSet) -> Result<(), Error> {
         let path = self.directory.join(format!("{model_sha256}.json"));
         let json = serde_json::to_vec_pretty(set).expect("a set has only text keys");
         lineside_disk::write_whole(&path, &json, FILE_MODE).map_err(|error| unwritable(&path, &error))
     }
 
     /// The set of the model with this hash, or why there is none.
-    pub(super) fn load(&self, model_sha256: &str) -> Result<TeachingSet, String> {
+    pub fn load(&self, model_sha256: &str) -> Result<TeachingSet, String> {
         read_set(&self.directory.join(format!("{}.json", checked(model_sha256)?)))
     }
 
@@ -148,9 +149,9 @@ impl Drop for Store {
     }
 }
 
-pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+pub fn unwritable(path: &Path, error: &io::Error) -> Error {
     let remedy = "make room or correct the permissions; --data-dir and --to name other places";
-    Failure::new(Exit::Failure, format!("cannot write {}", path.display()), error, remedy)
+    Error::new(format!("cannot write {}", path.display()), error, remedy)
 }
 
 fn read_set(path: &Path) -> Result<TeachingSet, String> {
@@ -176,18 +177,32 @@ mod tests {
 
     use super::*;
 
+    struct Silent;
+
+    impl crate::ProgressSink for Silent {
+        fn count(&mut self, _: &str, _: usize, _: usize) {}
+        fn stage(&mut self, _: &str) {}
+        fn step(&mut self, _: &str) {}
+    }
+
     #[test]
     fn only_images_of_saved_sets_stay_unless_a_set_is_damaged() {
         let home = tempfile::tempdir().unwrap();
-        let open = || Store::open(home.path(), &mut Progress::start(true)).unwrap();
+        let open = || Store::open(home.path(), &mut Silent).unwrap();
         let put = |store: &Store, name: &str| {
             let sha256 = store.put(name.as_bytes()).unwrap();
             Example { name: name.to_owned(), sha256, label: Label::Good, origin: Origin::Folder }
         };
         let (store, model) = (open(), "a".repeat(64));
         let (taught, abandoned) = (put(&store, "taught"), put(&store, "abandoned"));
-        let framing =
-            Framing { station_region: None, region: None, image_size: None, size: 224, image_check: true };
+        let framing = Framing {
+            bit_depth: None,
+            station_region: None,
+            region: None,
+            image_size: None,
+            size: 224,
+            image_check: true,
+        };
         store.save(&model, &TeachingSet::new(framing, vec![taught.clone()])).unwrap();
         let foreign = home.path().join("teaching/images/notes.txt");
         fs::write(&foreign, "").unwrap();

@@ -1,6 +1,6 @@
 //! Runs one side of a comparison on a node of this process, which has no network.
 
-use std::{collections::BTreeMap, num::NonZeroUsize, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use lineside_node::{ClusterModels, ExecutionOverride, Inferred, ModelControl, Node, NodeConfig, Opening};
 use lineside_records::Verdict;
@@ -8,12 +8,11 @@ use lineside_wire::{
     CallContext, Datatype, ExecutionInfo, InferParams, ModelName, ModelState, NodeId, Parameters,
     PayloadBuilder, Task, TaskInfo, TensorHeader, bytes_elements, bytes_tensor, split_tensors,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::repository::Side;
-use crate::exit::{Exit, Failure, OrFail as _};
+use crate::Error;
 
 /// Longest wait for a side's models to load, with their validation runs.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -24,7 +23,28 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Calls that may wait. Only one is made at a time, and a pipeline's steps need no place.
 const QUEUE_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("16 is not zero");
 
-pub(super) struct Runner {
+/// One side of a comparison.
+pub struct Side {
+    pub repository: PathBuf,
+    /// `version 3`, or the candidate's path.
+    pub description: String,
+    /// The files that it has from the serving version.
+    pub inherited: Vec<String>,
+}
+
+impl Side {
+    pub fn unloadable(&self, why: impl std::fmt::Display) -> Error {
+        let remedy = match &self.inherited[..] {
+            [] => String::new(),
+            names => {
+                format!("it inherits {}: give it a model.toml of its own, or --no-inherit", names.join(", "))
+            }
+        };
+        Error::new(format!("{} does not load", self.description), why, remedy)
+    }
+}
+
+pub struct Runner {
     node: Node,
     model: ModelName,
     /// The model's words for pass and fail; empty if it has no verdict.
@@ -32,26 +52,32 @@ pub(super) struct Runner {
 }
 
 /// One model's result for one image.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Run {
-    pub(super) verdict: Verdict,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Run {
+    pub verdict: Verdict,
     /// The best label, or how many boxes each label has.
-    pub(super) label: String,
-    pub(super) score: Option<f64>,
-    pub(super) error: Option<String>,
+    pub label: String,
+    pub score: Option<f64>,
+    pub error: Option<String>,
     /// Absent for an error, and for a response from the model's cache.
     #[serde(skip)]
-    pub(super) run_us: Option<u64>,
+    pub run_us: Option<u64>,
+}
+
+impl Run {
+    pub fn failed(error: String) -> Self {
+        Self { verdict: Verdict::Error, label: String::new(), score: None, error: Some(error), run_us: None }
+    }
 }
 
 impl Runner {
     /// Loads the side's repository, and waits until `model` serves.
-    pub(super) async fn start(
+    pub async fn start(
         side: &Side,
         model: &ModelName,
         opening: &Opening,
         execution: Option<&ExecutionOverride>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let config = NodeConfig {
             models: side.repository.clone(),
             // One core: the line's own inspections may run on this machine.
@@ -75,7 +101,7 @@ impl Runner {
             Some(execution) => Node::start_overriding(config, id, execution.clone()),
             None => Node::start(config, id),
         };
-        let node = node.or_fail(Exit::Failure, "cannot run models", "")?;
+        let node = node.map_err(|error| Error::new("cannot run models", error, ""))?;
         let mut changes = node.changed();
         let loaded = async { while !node.ready() && changes.changed().await.is_ok() {} };
         timeout(LOAD_TIMEOUT, loaded).await.map_err(|_| side.unloadable("timeout"))?;
@@ -90,37 +116,31 @@ impl Runner {
         let Some(task) = tasks.find(|task| task.section == TaskInfo::PREDICT) else {
             let what = format!("{} does not take images", side.description);
             let remedy = "`lineside models check FILE --run` proposes its settings";
-            return Err(Failure::new(Exit::Failure, what, "it has no [predict] settings", remedy));
+            return Err(Error::new(what, "it has no [predict] settings", remedy));
         };
         let words = task.output.as_ref().map(|output| output.verdicts.clone()).unwrap_or_default();
         Ok(Self { node, model: model.clone(), words })
     }
 
     /// What computes its models.
-    pub(super) fn execution(&self) -> ExecutionInfo {
+    pub fn execution(&self) -> ExecutionInfo {
         let models = self.node.models();
         let ways: Vec<_> =
             models.iter().filter_map(|model| ExecutionInfo::of(model.engine.as_ref()?)).collect();
         ExecutionInfo::of_steps(&Vec::from_iter(&ways))
     }
 
-    pub(super) async fn run(&self, image: &[u8]) -> Run {
-        match self.predict(image).await {
+    pub async fn run(&self, image: &[u8]) -> Run {
+        match self.predict(image, Parameters::default()).await {
             Ok((prediction, run_us)) => {
                 Run { run_us: (run_us > 0).then_some(run_us), ..read(&prediction, &self.words) }
             }
-            Err(error) => Run {
-                verdict: Verdict::Error,
-                label: String::new(),
-                score: None,
-                error: Some(error),
-                run_us: None,
-            },
+            Err(error) => Run::failed(error),
         }
     }
 
     /// Returns the prediction, and the microseconds of its run with pre- and postprocessing.
-    async fn predict(&self, image: &[u8]) -> Result<(Value, u64), String> {
+    pub async fn predict(&self, image: &[u8], parameters: Parameters) -> Result<(Value, u64), String> {
         let tensor = bytes_tensor([image]).map_err(|error| error.to_string())?;
         let (name, byte_length) = (Task::IMAGE.to_owned(), tensor.len() as u64);
         let params = InferParams {
@@ -128,7 +148,7 @@ impl Runner {
             version: None,
             inputs: vec![TensorHeader { name, datatype: Datatype::Bytes, shape: vec![1], byte_length }],
             outputs: Vec::new(),
-            parameters: Parameters::default(),
+            parameters,
             task: Some(Task::Predict),
             classification: BTreeMap::new(),
         };
@@ -147,15 +167,10 @@ impl Runner {
 }
 
 /// Rejects a candidate that has lost the verdict.
-pub(super) fn check_comparable([serving, candidate]: &[Runner; 2]) -> Result<(), Failure> {
+pub fn check_comparable([serving, candidate]: &[Runner; 2]) -> Result<(), Error> {
     if candidate.words.is_empty() && !serving.words.is_empty() {
         let remedy = "give it a verdict in its model.toml, or leave that file out to inherit the serving one";
-        return Err(Failure::new(
-            Exit::Failure,
-            "the candidate gives no verdict",
-            "the serving version does",
-            remedy,
-        ));
+        return Err(Error::new("the candidate gives no verdict", "the serving version does", remedy));
     }
     Ok(())
 }

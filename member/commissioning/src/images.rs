@@ -1,40 +1,51 @@
-//! The images that an engineer has collected for a station, and the model that was taught from them. Blocks on files.
+//! The images that an engineer has collected for a recipe, and the model that was taught from them. Blocks on files.
 //!
 //! ```text
-//!   DATA/commissioning/STATION/good/SHA256.EXT, bad/SHA256.EXT
-//!   DATA/commissioning/STATION/taught/MODEL/1/    the last result
-//!   DATA/commissioning/STATION/work/              while teaching runs
-//!   DATA/commissioning/.backbone                  if it was uploaded
+//!   DATA/commissioning/SET/good/SHA256.EXT, bad/SHA256.EXT
+//!   DATA/commissioning/SET/records.json       the records that were added, with their labels
+//!   DATA/commissioning/SET/taught/MODEL/1/    the last result
+//!   DATA/commissioning/SET/running, work/     while teaching runs
+//!   DATA/commissioning/.backbone              if it was uploaded
 //! ```
+//!
+//! `SET` is `STATION@RECIPE`. For the recipe 0 it is `STATION`, as 0.4.0 has it for every station.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use lineside_disk as disk;
-use lineside_gateway::commissioning::Label;
+use lineside_gateway::commissioning::{Label, OfRecipe};
 use lineside_node::{DecodedImage, Sha256};
 use lineside_records::ImageInfo;
 use lineside_teach::IMAGES_MAX;
+use lineside_teach_engine::store::uploaded_backbone;
 use lineside_wire::ModelName;
 
 const DIRECTORY: &str = "commissioning";
 pub(super) const WORK: &str = "work";
 const TAUGHT: &str = "taught";
+const RUNNING: &str = "running";
+const RECORDS: &str = "records.json";
 
-/// Most bytes of one station's images: 250 uncompressed ones of 5 megapixels.
+/// Most records that are remembered as added, the newest, and the most bytes of their file.
+const RECORDS_MAX: usize = 4 * IMAGES_MAX;
+const RECORDS_BYTES_MAX: u64 = 1 << 20;
+
+/// Most bytes of one recipe's images: 250 uncompressed ones of 5 megapixels.
 const BYTES_MAX: u64 = 4 << 30;
 
-/// Most stations with images at one gateway.
-const SETS_MAX: usize = 64;
+/// Most recipes with images at one gateway.
+const SETS_MAX: usize = 256;
 
 const IMAGE_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) const LABELS: [(Label, &str); 2] = [(Label::Good, "good"), (Label::Bad, "bad")];
 
-/// The directory of one station.
+/// The directory of one recipe.
 #[derive(Clone)]
 pub(super) struct ImageSet {
     pub(super) directory: PathBuf,
@@ -47,23 +58,19 @@ pub(super) struct Image {
     bytes: u64,
 }
 
-/// Where an uploaded backbone is. No station has such a name.
-pub(super) fn backbone(data_dir: &Path) -> PathBuf {
-    data_dir.join(DIRECTORY).join(".backbone")
-}
-
 pub(super) fn store_backbone(data_dir: &Path, file: &[u8]) -> io::Result<()> {
     disk::make_private_subdirectory(&data_dir.join(DIRECTORY))?;
-    disk::write_whole(&backbone(data_dir), file, disk::PUBLIC_MODE)
+    disk::write_whole(&uploaded_backbone(data_dir), file, disk::PUBLIC_MODE)
 }
 
 impl ImageSet {
     /// `None` if no station can have this name.
-    pub(super) fn of(data_dir: &Path, station: &str) -> Option<Self> {
+    pub(super) fn of(data_dir: &Path, OfRecipe { station, recipe }: &OfRecipe) -> Option<Self> {
         let is_plain = station.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         let is_name =
             is_plain && station.len() <= 48 && station.starts_with(|c: char| c.is_ascii_alphanumeric());
-        is_name.then(|| Self { directory: data_dir.join(DIRECTORY).join(station) })
+        let name = if *recipe == 0 { station.clone() } else { format!("{station}@{recipe}") };
+        is_name.then(|| Self { directory: data_dir.join(DIRECTORY).join(name) })
     }
 
     /// Oldest first.
@@ -94,24 +101,61 @@ impl ImageSet {
         if images.iter().any(|image| image.id == id) {
             return self.label(std::slice::from_ref(&id), Some(label)).map(|()| id);
         }
-        let bytes = images.iter().map(|image| image.bytes).sum::<u64>() + file.len() as u64;
+        self.make_room(&images, label, file.len() as u64)?;
+        let name = format!("{id}.{}", ImageInfo::of(file).extension());
+        disk::write_whole(&self.folder(label)?.join(name), file, disk::SECRET_MODE)?;
+        Ok(id)
+    }
+
+    /// Adds the images of another set that this one lacks, and its records.
+    pub(super) fn add_all(&self, other: &Self) -> io::Result<()> {
+        let mut images = self.list()?;
+        for image in other.list()? {
+            if images.iter().all(|own| own.id != image.id) {
+                self.make_room(&images, image.label, image.bytes)?;
+                let path = self.folder(image.label)?.join(image.path.file_name().unwrap_or_default());
+                // No image is ever changed in place, so both sets can have the same file.
+                fs::hard_link(&image.path, &path)
+                    .or_else(|_| disk::write_whole(&path, &fs::read(&image.path)?, disk::SECRET_MODE))?;
+                images.push(image);
+            }
+        }
+        if images.is_empty() { Ok(()) } else { self.note_records(other.records()?) }
+    }
+
+    /// The records that were added, by id, also those whose image was deleted since.
+    pub(super) fn records(&self) -> io::Result<BTreeMap<String, Label>> {
+        let json = disk::read(&self.directory.join(RECORDS), RECORDS_BYTES_MAX)?;
+        // Without a damaged file, records are only offered again.
+        Ok(json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
+    }
+
+    pub(super) fn note_records(&self, more: impl IntoIterator<Item = (String, Label)>) -> io::Result<()> {
+        let mut all = self.records()?;
+        all.extend(more);
+        // An id begins with its time.
+        while all.len() > RECORDS_MAX {
+            all.pop_first();
+        }
+        disk::write_whole(&self.directory.join(RECORDS), &serde_json::to_vec(&all)?, disk::SECRET_MODE)
+    }
+
+    fn make_room(&self, images: &[Image], label: Label, new_bytes: u64) -> io::Result<()> {
+        let bytes = images.iter().map(|image| image.bytes).sum::<u64>() + new_bytes;
         if images.iter().filter(|image| image.label == label).count() >= IMAGES_MAX || BYTES_MAX < bytes {
             return Err(invalid(format!(
-                "a station has at most {IMAGES_MAX} images of each kind, and {} GiB of them: delete some",
+                "a recipe has at most {IMAGES_MAX} images of each kind, and {} GiB of them: delete some",
                 BYTES_MAX >> 30
             )));
         }
         let all = self.directory.parent().expect("it is below the data directory");
         if images.is_empty() && entries(all)?.len() > SETS_MAX {
             return Err(invalid(format!(
-                "{SETS_MAX} stations have images here: delete those of one, in {}",
+                "{SETS_MAX} recipes have images here: delete those of one, in {}",
                 all.display()
             )));
         }
-        disk::make_private_subdirectory(&self.directory)?;
-        let name = format!("{id}.{}", ImageInfo::of(file).extension());
-        disk::write_whole(&self.folder(label)?.join(name), file, disk::SECRET_MODE)?;
-        Ok(id)
+        disk::make_private_subdirectory(&self.directory)
     }
 
     pub(super) fn read(&self, id: &str) -> io::Result<Option<Bytes>> {
@@ -134,9 +178,19 @@ impl ImageSet {
         if label.is_none() && others.is_empty() { remove(&self.directory) } else { Ok(()) }
     }
 
-    /// Deletes what an interrupted run has left.
-    pub(super) fn clear_work(&self) -> io::Result<()> {
-        remove(&self.directory.join(WORK))
+    /// Deletes what an interrupted run has left, and notes that one runs.
+    pub(super) fn begin_run(&self) -> io::Result<()> {
+        remove(&self.directory.join(WORK))?;
+        disk::write_whole(&self.directory.join(RUNNING), b"", disk::SECRET_MODE)
+    }
+
+    pub(super) fn end_run(&self) -> io::Result<()> {
+        if self.has_open_run()? { fs::remove_file(self.directory.join(RUNNING)) } else { Ok(()) }
+    }
+
+    /// Whether a run has begun and not ended.
+    pub(super) fn has_open_run(&self) -> io::Result<bool> {
+        disk::is_there(&self.directory.join(RUNNING))
     }
 
     /// Makes the result of a run the last one.

@@ -8,13 +8,9 @@ use std::{
 
 use lineside_teach::{Example, Examples, IMAGES_MAX, Label, Origin};
 
-use super::{
-    super::limits::is_image,
-    store::{IMAGE_BYTES_MAX, Store},
-};
 use crate::{
-    exit::{Exit, Failure},
-    output::Progress,
+    Error, Progress,
+    store::{IMAGE_BYTES_MAX, Store},
 };
 
 /// Most entries below the folders of one label. Their paths are held in memory.
@@ -23,14 +19,17 @@ const ENTRIES_MAX: usize = 1_000_000;
 /// What Windows and Synology's file servers put into folders of images, besides hidden files.
 const SYSTEM_FILES: [&str; 3] = ["Thumbs.db", "desktop.ini", "@eaDir"];
 
+/// The extensions of the files in a folder that are read.
+const EXTENSIONS: [&str; 6] = ["jpg", "jpeg", "png", "bmp", "tif", "tiff"];
+
 /// Copies the images into the store, and adds them with this label.
-pub(super) fn add(
+pub fn add(
     folders: &[PathBuf],
     label: Label,
     store: &Store,
     examples: &mut Examples,
     progress: &mut Progress,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut files = list(folders, examples)?;
     let count = files.len();
     if count > IMAGES_MAX {
@@ -40,7 +39,7 @@ pub(super) fn add(
         examples.notes.push(format!("Of {count} {label} images, an even sample of {IMAGES_MAX} is used."));
     }
     for (at, path) in files.iter().enumerate() {
-        progress.step(format_args!("copying {} of {} {} images", at + 1, files.len(), label.as_str()));
+        progress.step(&format!("copying {} of {} {} images", at + 1, files.len(), label.as_str()));
         let name = path.display().to_string();
         match lineside_disk::read(path, IMAGE_BYTES_MAX)
             .and_then(|file| file.ok_or(io::ErrorKind::NotFound.into()))
@@ -49,7 +48,7 @@ pub(super) fn add(
                 let example = Example { name, sha256: store.put(&file)?, label, origin: Origin::Folder };
                 examples.add_file(example).map_err(|conflict| {
                     let remedy = "delete it from one folder; neither folder may lie inside the other";
-                    Failure::new(Exit::Failure, "an image is both good and bad", conflict, remedy)
+                    Error::new("an image is both good and bad", conflict, remedy)
                 })?;
             }
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
@@ -62,13 +61,13 @@ pub(super) fn add(
 }
 
 /// The image files, sorted. Other files that a person has put there are named as left out.
-fn list(folders: &[PathBuf], examples: &mut Examples) -> Result<Vec<PathBuf>, Failure> {
+fn list(folders: &[PathBuf], examples: &mut Examples) -> Result<Vec<PathBuf>, Error> {
     let (mut pending, mut seen) = (folders.to_vec(), BTreeSet::new());
     let (mut images, mut others) = (Vec::new(), Vec::new());
     while let Some(folder) = pending.pop() {
         let unreadable = |error| {
             let what = format!("cannot read the folder {}", folder.display());
-            Failure::new(Exit::Failure, what, error, "name a folder with images that this user may read")
+            Error::new(what, error, "name a folder with images that this user may read")
         };
         // A link may lead back to a folder above.
         if !seen.insert(fs::canonicalize(&folder).map_err(unreadable)?) {
@@ -83,7 +82,7 @@ fn list(folders: &[PathBuf], examples: &mut Examples) -> Result<Vec<PathBuf>, Fa
             }
             if images.len() + others.len() + pending.len() + seen.len() > ENTRIES_MAX {
                 let what = format!("the folders have more than {ENTRIES_MAX} entries");
-                return Err(Failure::new(Exit::Failure, what, "", "name a subfolder"));
+                return Err(Error::new(what, "", "name a subfolder"));
             }
         }
     }
@@ -93,6 +92,14 @@ fn list(folders: &[PathBuf], examples: &mut Examples) -> Result<Vec<PathBuf>, Fa
         examples.leave_out(path.display().to_string(), "it is not a JPEG, PNG, BMP or TIFF file".to_owned());
     }
     Ok(images)
+}
+
+pub fn is_image(path: &Path) -> bool {
+    // macOS writes a hidden `._NAME` beside each file on a USB drive.
+    let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let is_known =
+        |extension: &std::ffi::OsStr| EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known));
+    !is_hidden && path.extension().is_some_and(is_known) && path.is_file()
 }
 
 fn is_of_a_system(path: &Path) -> bool {

@@ -8,24 +8,24 @@ use std::{
     thread,
 };
 
-use crate::{exit::Failure, output::Progress};
+use crate::{Error, Progress};
 
 /// Most threads: each holds the backbone and a decoded image.
 const THREADS_MAX: usize = 4;
 
 /// Gives this thread, and those that it starts, the lowest priority: the line's own inspections may run on this machine.
-pub(super) fn lower_priority() {
+pub fn lower_priority() {
     let _allowed_everywhere = rustix::process::setpriority_process(None, 19);
 }
 
 /// Calls `work` for each index below `count`, and returns the results in that order. Each thread has the state that `start`
 /// gives it. The first error ends all.
-pub(super) fn for_each<S, T: Send>(
+pub(crate) fn for_each<S, T: Send>(
     (progress, step): (&mut Progress, &str),
     count: usize,
-    start: impl Fn() -> Result<S, Failure> + Sync,
-    work: impl Fn(&mut S, usize) -> Result<T, Failure> + Sync,
-) -> Result<Vec<T>, Failure> {
+    start: impl Fn() -> Result<S, Error> + Sync,
+    work: impl Fn(&mut S, usize) -> Result<T, Error> + Sync,
+) -> Result<Vec<T>, Error> {
     let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let (next, start, work) = (&AtomicUsize::new(0), &start, &work);
     thread::scope(|scope| {

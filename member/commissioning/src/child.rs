@@ -1,0 +1,128 @@
+//! Runs `lineside models teach` and `lineside models replay`. Neither can take the member down.
+
+use std::{io, path::absolute, process::Stdio};
+
+use lineside_gateway::commissioning::OfRecipe;
+use lineside_member_config::Config;
+use lineside_member_control::models::on_thread;
+use lineside_member_serving::gateway::upload::UPLOADS_DIRECTORY;
+use lineside_teach::{Check, Region, Switches};
+use lineside_teach_engine::replay::Order;
+use lineside_wire::ModelName;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
+    process::Command,
+};
+
+use super::images::{ImageSet, WORK};
+
+/// Most bytes of the child's error that are kept.
+const ERROR_BYTES_MAX: usize = 4 << 10;
+
+/// Most bytes of its result: 64 recipes with 300 parts each.
+const OUTPUT_BYTES_MAX: u64 = 32 << 20;
+
+/// What is taught.
+#[derive(Clone)]
+pub(super) struct Job {
+    pub(super) of: OfRecipe,
+    pub(super) images: ImageSet,
+    pub(super) model: ModelName,
+    pub(super) region: Option<Region>,
+    pub(super) size: Option<u32>,
+    pub(super) switches: Switches,
+    pub(super) keep_odd: bool,
+    pub(super) has_bad_images: bool,
+}
+
+/// One line of the child's standard error.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(super) struct Progress {
+    step: String,
+    done: u64,
+    total: u64,
+}
+
+/// Teaches into the set's work directory. Dropping the future kills the child.
+pub(super) async fn teach(job: &Job, config: &Config, report: impl Fn(Progress)) -> io::Result<()> {
+    let mut command = models("teach", config)?;
+    command.args(["--for-member", "--good", "good", "--to", WORK]);
+    command.args(job.has_bad_images.then_some("--bad=bad"));
+    command.args(job.region.map(|region| format!("--station-region={region}")));
+    command.args(job.size.map(|size| format!("--size={size}")));
+    let flag = |check: Check| Some(format!("--{}{check}", if job.switches.of(check)? { "" } else { "no-" }));
+    command.args(Check::ALL.into_iter().filter_map(flag)).args(job.keep_odd.then_some("--keep-odd"));
+    // With relative paths, the report names no directory of this machine.
+    command.args(["--", job.model.as_str()]).current_dir(&job.images.directory);
+    run(command, "teaching", report).await.map(drop)
+}
+
+/// Returns what the order gives. Dropping the future kills the child.
+pub(super) async fn replay<T: DeserializeOwned>(
+    order: &Order,
+    config: &Config,
+    report: impl Fn(Progress),
+) -> io::Result<T> {
+    let mut command = models("replay", config)?;
+    // The child copies models there, and cannot delete them when it is killed.
+    let parent = absolute(config.data_dir())?.join(UPLOADS_DIRECTORY);
+    let create = move || {
+        lineside_disk::make_private_subdirectory(&parent).and_then(|()| tempfile::tempdir_in(&parent))
+    };
+    let directory = on_thread(create).await??;
+    command.env("TMPDIR", directory.path()).arg("--").arg(serde_json::to_string(order)?);
+    Ok(serde_json::from_slice(&run(command, "the model's run", report).await?)?)
+}
+
+fn models(subcommand: &str, config: &Config) -> io::Result<Command> {
+    let mut command = Command::new(lineside_disk::own_program()?);
+    command.args(["models", subcommand, "--data-dir"]).arg(absolute(config.data_dir())?);
+    if let Some(library) = &config.node.onnxruntime {
+        command.arg("--onnxruntime").arg(absolute(library)?);
+    }
+    // Its path may be relative.
+    command.env_remove("LINESIDE_CONFIG");
+    Ok(command)
+}
+
+/// Returns the child's standard output.
+async fn run(mut command: Command, what: &str, report: impl Fn(Progress)) -> io::Result<Vec<u8>> {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    // The child ends when this is closed, as it is when the member is killed.
+    let _lifeline = child.stdin.take();
+    let (stdout, stderr) =
+        (child.stdout.take().expect("it is piped"), child.stderr.take().expect("it is piped"));
+    let read_output = async move {
+        let mut output = Vec::new();
+        stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await?;
+        io::Result::Ok(output)
+    };
+    let read_error = async move {
+        let (mut lines, mut error) = (BufReader::new(stderr).lines(), String::new());
+        while let Some(line) = lines.next_line().await? {
+            match serde_json::from_str(&line) {
+                Ok(progress) => report(progress),
+                Err(_) if line.starts_with("error:") => error = line,
+                Err(_) if !error.is_empty() && error.len() < ERROR_BYTES_MAX => {
+                    error = format!("{error}\n{}", line.trim());
+                }
+                Err(_) => {}
+            }
+        }
+        io::Result::Ok(error)
+    };
+    let (output, error) = tokio::try_join!(read_output, read_error)?;
+    match child.wait().await? {
+        status if status.success() => Ok(output),
+        status if error.is_empty() => {
+            Err(io::Error::other(format!("{what} ended ({status}): the machine may lack memory")))
+        }
+        _ => Err(io::Error::other(error.trim_start_matches("error: "))),
+    }
+}

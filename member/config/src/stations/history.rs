@@ -1,0 +1,193 @@
+//! One station's revisions among those of the pushed settings, and what each changed. Pure.
+
+use std::{collections::BTreeSet, fmt};
+
+use lineside_wire::SettingsRevision;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{
+    draft::{self, Keys},
+    recipes,
+};
+use crate::{REPLACES_ALL, history::stamp};
+
+/// The keys of a table that [`changes`] compares as recipes.
+const OF_RECIPES: [&str; 5] = ["model", "version", "threshold", "recipe_name", "recipes"];
+
+/// A revision that changed the station.
+#[derive(Debug)]
+pub struct Entry<'a> {
+    pub revision: &'a SettingsRevision,
+    pub changes: Vec<Change>,
+    /// The table that brings it back; `None` if it removed the station.
+    pub keys: Option<Keys>,
+}
+
+/// One key's change. No value is a secret.
+#[derive(Debug, PartialEq, Serialize)]
+pub struct Change {
+    pub recipe: Option<u16>,
+    pub key: String,
+    pub from: Value,
+    pub to: Value,
+}
+
+impl Entry<'_> {
+    /// Its revision, time, author, changes, settings and recipes.
+    pub fn described(&self) -> Value {
+        let (time, author) = stamp(self.revision).unzip();
+        let all = self.keys.iter().flat_map(recipes::of_table);
+        let all: Keys = all.map(|(number, recipe)| (number.to_string(), recipe.described())).collect();
+        json!({
+            "revision": self.revision.header.id.to_string(),
+            "time": time,
+            "author": author,
+            "changes": self.changes,
+            "settings": self.keys.clone().map(draft::shown),
+            "recipes": all,
+        })
+    }
+}
+
+/// The history of a station, newest first. `revisions` are oldest first.
+pub fn of<'a>(revisions: &'a [SettingsRevision], name: &str) -> Vec<Entry<'a>> {
+    let mut entries = Vec::<Entry<'_>>::new();
+    for revision in revisions {
+        let keys = match draft::table(revision, name) {
+            Some(keys) => keys,
+            None if revision.text.starts_with(REPLACES_ALL) => None,
+            None => continue,
+        };
+        let before = entries.last().and_then(|last| last.keys.as_ref());
+        if before != keys.as_ref() {
+            entries.push(Entry { revision, changes: changes(before, keys.as_ref()), keys });
+        }
+    }
+    entries.reverse();
+    for at in 1..entries.len() {
+        let later = entries[at - 1].keys.as_ref().map(recipes::of_table).unwrap_or_default();
+        let pins = Vec::from_iter(entries[at - 1].changes.iter().map(Change::pinned));
+        // It followed the newest version, and the next revision did nothing but name the one that served. Without that
+        // version, it would come back with a model that it never had.
+        if let (Some(keys), Some(pins)) =
+            (&mut entries[at].keys, pins.into_iter().collect::<Option<Vec<_>>>())
+        {
+            for (number, version) in
+                pins.into_iter().filter_map(|number| Some((number, later.get(&number)?.version?)))
+            {
+                recipes::pin(keys, number, version);
+            }
+        }
+    }
+    entries
+}
+
+/// How two tables of a station differ. `None` is no station.
+pub fn changes(before: Option<&Keys>, after: Option<&Keys>) -> Vec<Change> {
+    let mut found = Vec::new();
+    let mut note = |recipe, key: &str, from: Value, to: Value| {
+        if from != to {
+            found.push(Change { recipe, key: key.to_owned(), from, to });
+        }
+    };
+    let (Some(before), Some(after)) = (before, after) else {
+        let name = |keys: Option<&Keys>| json!(keys.and_then(|keys| keys.get("name")));
+        note(None, "station", name(before), name(after));
+        return found;
+    };
+    let [old, new] = [before, after].map(recipes::of_table);
+    for number in BTreeSet::from_iter(old.keys().chain(new.keys()).copied()) {
+        let [from, to] = [&old, &new].map(|all| json!(all.get(&number)));
+        if from.is_null() || to.is_null() {
+            note(Some(number), "recipe", from["model"].clone(), to["model"].clone());
+            continue;
+        }
+        for key in ["name", "model", "version", "region", "threshold"] {
+            note(Some(number), key, from[key].clone(), to[key].clone());
+        }
+    }
+    let is_of_recipes = |key: &str| OF_RECIPES.contains(&key) || key == "region" && !new.is_empty();
+    let [before, after] = [before, after].map(|keys| draft::shown(keys.clone()));
+    for key in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+        if !is_of_recipes(key) {
+            note(None, key, json!(before.get(key)), json!(after.get(key)));
+        }
+    }
+    found
+}
+
+impl Change {
+    /// The recipe, if this gives it its first version.
+    fn pinned(&self) -> Option<u16> {
+        self.recipe.filter(|_| self.key == "version" && self.from.is_null())
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { recipe, key, from, to } = self;
+        if let Some(number) = recipe.filter(|number| *number > 0 || key == "recipe") {
+            write!(f, "recipe {number}: ")?;
+        }
+        // As JSON, so that no value controls a terminal.
+        match (key.as_str(), from, to) {
+            ("station", Value::Null, _) => f.write_str("added"),
+            ("station", ..) => f.write_str("removed"),
+            ("recipe", Value::Null, _) => write!(f, "added with the model {to}"),
+            ("recipe", ..) => write!(f, "removed with the model {from}"),
+            (_, Value::Null, _) => write!(f, "{key} set to {to}"),
+            (_, _, Value::Null) => write!(f, "{key} unset, from {from}"),
+            _ => write!(f, "{key} from {from} to {to}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::RevisionId;
+
+    use super::*;
+
+    fn pushed(texts: &[&str]) -> Vec<SettingsRevision> {
+        let revision = |(counter, text): (u64, &&str)| {
+            let text = if text.starts_with(['#', '[']) {
+                (*text).to_owned()
+            } else {
+                format!("[[stations]]\nname = 'cell'\n{text}")
+            };
+            SettingsRevision::unsigned(RevisionId { counter, id: 0 }, None, text)
+        };
+        (1..).zip(texts).map(revision).collect()
+    }
+
+    #[test]
+    fn history_has_only_the_stations_own_changes() {
+        let revisions = pushed(&[
+            "recipes = { 1 = 'caps' }",
+            "[[stations]]\nname = 'other'",
+            "recipes = { 1 = 'caps' }",
+            "deadline = '2s'\nrecipes = { 1 = { model = 'caps', threshold = 0.4 }, 2 = 'lids' }",
+            "remove = true",
+            "model = 'caps'",
+            REPLACES_ALL,
+        ]);
+        let said = |entry: &Entry<'_>| Vec::from_iter(entry.changes.iter().map(Change::to_string)).join("; ");
+        let changed =
+            r#"recipe 1: threshold set to 0.4; recipe 2: added with the model "lids"; deadline set to "2s""#;
+        assert_eq!(
+            Vec::from_iter(of(&revisions, "cell").iter().map(said)),
+            ["removed", "added", "removed", changed, "added"]
+        );
+    }
+
+    #[test]
+    fn a_revision_that_followed_the_newest_version_comes_back_with_the_one_that_it_had() {
+        let first_version = |next: &str| {
+            let revisions = pushed(&["model = 'caps'", next]);
+            recipes::of_table(of(&revisions, "cell")[1].keys.as_ref().unwrap())[&0].version
+        };
+        assert_eq!(first_version("model = 'caps'\nversion = 3"), Some(3));
+        assert_eq!(first_version("model = 'caps'\nversion = 4\nregion = [0, 0, 9, 9]"), None);
+    }
+}
