@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { HOST, IS_PLANT, OUT, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
+import { HOST, IS_FULL, IS_PLANT, OUT, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
 
 const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
 const { chromium } = modules("playwright-core");
@@ -82,6 +82,30 @@ export async function assertAccessible(page, what) {
   const { violations } = await page.evaluate(() => window.axe.run({ preload: false }));
   const told = violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => `${node.html} ${node.failureSummary}`).join("\n")}`);
   assert.deepEqual(told, [], `${what}: ${told.join("\n")}`);
+}
+
+/** Checks the screen as it is now. The full run also saves it, in both widths and schemes. */
+export async function lookAt(page, name) {
+  const viewport = page.viewportSize();
+  await assertAccessible(page, name);
+  for (const width of IS_FULL ? [1440, 390] : []) {
+    await page.setViewportSize({ width, height: 900 });
+    for (const colorScheme of ["dark", "light"]) {
+      await page.emulateMedia({ colorScheme });
+      await assertAccessible(page, `${name}, ${colorScheme}`);
+      // A dialog covers only the window.
+      await page.screenshot({ path: join(OUT, "screenshots", `${name}-${width}-${colorScheme}.png`), fullPage: (await page.locator("dialog[open]").count()) === 0 });
+    }
+  }
+  await page.setViewportSize({ width: 320, height: 900 });
+  await assertFits(page, name);
+  await page.setViewportSize(viewport);
+}
+
+/** Waits for the review of a station's draft, and confirms whatever it has found. */
+export async function confirmReview(page) {
+  await page.locator(".step.review .problems").waitFor({ timeout: 300_000 });
+  for (const box of await page.locator(".step.review .notice input").all()) await box.check();
 }
 
 /** Neither the page nor an open dialog scrolls sideways. */

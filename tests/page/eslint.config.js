@@ -6,7 +6,7 @@ const { configs } = modules("@eslint/js");
 const browser = `AbortSignal addEventListener atob Blob clearTimeout console document Element fetch FormData getSelection history
   HTMLElement HTMLImageElement innerHeight innerWidth Intl location navigator Node performance requestAnimationFrame scrollTo
   sessionStorage setInterval setTimeout TextDecoder URL URLSearchParams WebSocket window AbortController Image
-  isSecureContext XMLHttpRequest localStorage structuredClone DOMPoint`;
+  isSecureContext XMLHttpRequest localStorage structuredClone DOMPoint createImageBitmap OffscreenCanvas`;
 const node = "WebSocket process console setTimeout URL fetch performance Buffer document window location OffscreenCanvas DataTransfer File TextDecoderStream localStorage";
 
 const globals = (names) => Object.fromEntries(names.split(/\s+/).map((name) => [name, "readonly"]));

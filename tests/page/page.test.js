@@ -104,7 +104,7 @@ test("a pipeline shows its boxes with their second labels, and its steps, also o
     await tab.locator(".try .drop input").setInputFiles(join(ROOT, "models/samples/tray-inspection/scratched.png"));
     await tab.locator(".prediction .word", { hasText: "NOK" }).waitFor();
     await until("six boxes", async () => (await tab.locator("svg.boxes rect").count()) === 6);
-    const counts = [tab.locator("svg.boxes rect.good"), tab.locator("svg.boxes text", { hasText: /^scratch [\d.,]+\s%$/ }), tab.locator("svg.boxes rect.bad")];
+    const counts = [tab.locator("svg.boxes rect.good"), tab.locator("svg.boxes text", { hasText: /^scratch \d[.,]\d{3}$/ }), tab.locator("svg.boxes rect.bad")];
     assert.deepEqual(await Promise.all(counts.map((found) => found.count())), [5, 1, 1]);
     const steps = await tab.locator(".steps tbody tr").allTextContents();
     assert.match(steps.join("\n"), new RegExp(`^partspart-finder${version}[\\d.,]+ [µm]?s\nsurfacesurface-defects${version}[\\d.,]+ [µm]?s$`));
@@ -126,7 +126,7 @@ test("regions, nested boxes, whole-image results and skipped steps are shown, an
   });
   await chooseImage();
   await until("both boxes", async () => (await page.locator("svg.boxes rect").count()) === 2);
-  assert.deepEqual(await page.locator("svg.boxes text").allTextContents(), ["left", `${name} 50\u00a0%`, "bolt 90\u00a0%", "anomalous 0.75"]);
+  assert.deepEqual(await page.locator("svg.boxes text").allTextContents(), ["left", `${name} 0.500`, "bolt 0.900", "anomalous 0.750"]);
   const text = await page.locator(".prediction").innerText();
   assert.match(text, /rule ok \[true\].*skipped/s);
   assert.doesNotMatch(text, /NaN|undefined/);
@@ -216,16 +216,16 @@ test("a picture dropped on a model gets its boxes and a verdict, and labels stay
   await drop.dispatchEvent("drop", { dataTransfer: file });
   await page.locator(".prediction .word", { hasText: "NOK" }).waitFor();
   await until("three boxes", async () => (await page.locator("svg.boxes rect").count()) === 3);
-  assert.match(await page.locator("svg.boxes text").first().textContent(), /^<img src=x onerror="alert\(1\)"> [\d.]+\s%/);
+  assert.match(await page.locator("svg.boxes text").first().textContent(), /^<img src=x onerror="alert\(1\)"> \d\.\d{3}/);
   assert.equal(await page.locator("main img").count(), 1, "the picture and no other");
   await shot(page, "picture");
 });
 
-test("scores at both ends stay short, and on one line", async () => {
+test("scores have three decimals, and stay on one line", async () => {
   await predictOnce({ labels: [0.99999, 0.5, 1e-9].map((score, index) => ({ label: "crack", index, score })) });
   await chooseImage();
   const scores = page.locator(".prediction li span:last-child");
-  await until("three scores", async () => (await scores.allTextContents()).join().replaceAll("\u00a0", " ") === "99.9 %,50 %,< 0.1 %");
+  await until("three scores", async () => (await scores.allTextContents()).join() === "1.000,0.500,0.000");
   const heights = await scores.evaluateAll((all) => all.map((it) => it.offsetHeight));
   assert.equal(new Set(heights).size, 1);
 });

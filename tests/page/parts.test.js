@@ -130,7 +130,7 @@ test("a part says why it was NOK, and is corrected by keyboard", async () => {
   const why = page.getByRole("region", { name: "Why" });
   await why.getByText("found 5, expected 6").waitFor();
   await page.keyboard.press("ArrowRight");
-  await why.getByText(/^scratch [\d.]+\s%$/).waitFor();
+  await why.getByText(/^scratch \d\.\d{3}$/).waitFor();
   assert.deepEqual((await download("Download image")).bytes, readFileSync(sample("scratched")));
   await button("This verdict was wrong").press("Enter");
   await page.getByRole("radio", { name: "OK", exact: true, checked: true }).press("Enter");

@@ -1,4 +1,4 @@
-"""A PLC that a station polls. It prints its port, and for each part number on its input the station's registers."""
+"""A PLC that a station polls. It prints its port, and for each part and recipe on its input the station's registers."""
 
 import asyncio
 import json
@@ -10,6 +10,8 @@ from pymodbus.simulator import DataType, SimData, SimDevice
 
 READY, RESULT, RESULT_PART, ERROR, SCORE = 10, 12, 13, 14, 15
 REGISTERS, UNIT, READ, WRITE = 22, 1, 3, 16
+# Seconds after which it gives a part up, and prints the result 0.
+TIMEOUT = float(sys.argv[1])
 
 
 async def main():
@@ -22,15 +24,19 @@ async def main():
 
     async def set_and_wait(values, condition):
         await server.async_setValues(UNIT, WRITE, 0, values)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(TIMEOUT):
             while not condition(registers := await server.async_getValues(UNIT, READ, 0, REGISTERS)):
                 await asyncio.sleep(0.005)
         return list(registers)
 
     while line := await asyncio.to_thread(sys.stdin.readline):
-        await set_and_wait([0, 0, 0], lambda registers: registers[READY])
-        got = await set_and_wait([1, 0, int(line)], lambda registers: registers[RESULT])
-        await set_and_wait([0, 1], lambda registers: not registers[RESULT])
+        part, recipe = map(int, line.split())
+        try:
+            await set_and_wait([0, 0, 0], lambda registers: registers[READY])
+            got = await set_and_wait([1, 0, part, recipe], lambda registers: registers[RESULT])
+            await set_and_wait([0, 1], lambda registers: not registers[RESULT])
+        except TimeoutError:
+            got = [0] * REGISTERS
         print(json.dumps({"result": got[RESULT], "part": got[RESULT_PART], "error": got[ERROR], "score": got[SCORE]}), flush=True)
 
 

@@ -1,22 +1,18 @@
 /** From an empty data directory to verdicts in a PLC, in Chromium alone. The camera shows photographs of solar cells. */
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { Console } from "node:console";
 import { readFileSync, readdirSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
-import { createInterface } from "node:readline";
 import { after, test } from "node:test";
-import { crc32 } from "node:zlib";
 
-import { assertAccessible, assertFits, expected, faults, go, open } from "./browser.js";
-import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { expected, faults, go, lookAt, open, testOutsidePlant } from "./browser.js";
+import { Cluster, OUT, until } from "./cluster.js";
+import { ERROR, NOK, OK, VENV, exposure, startPlc } from "./line.js";
 
-const VENV = join(ROOT, "target/page-venv");
 const CELLS = join(VENV, "elpv/elpv_dataset/data");
 const PASSWORD = "hunter2@#";
-const [OK, NOK, ERROR, NO_MODEL] = [1, 2, 3, 19];
+const NO_MODEL = 19;
 
 /** Monocrystalline cells with this probability of a defect, by their authors' labels, from many modules. */
 function cells(defect, count) {
@@ -26,37 +22,29 @@ function cells(defect, count) {
 }
 const [good, bad] = [cells(0, 30), cells(1, 5)];
 
-let [scene, shots, rejected] = [good[0], 0, 0];
+let [scene, rejected] = [good[0], 0];
 const camera = createServer((request, response) => {
   if (request.headers.authorization !== `Basic ${Buffer.from(`admin:${PASSWORD}`).toString("base64")}`) {
     rejected += "authorization" in request.headers;
     return response.writeHead(401, { "WWW-Authenticate": 'Basic realm="camera"' }).end("the body of an error");
   }
-  // A comment before the file's last chunk, so that no two are equal.
-  const [file, comment] = [readFileSync(scene), Buffer.from(`\0\0\0\x10tEXtComment\0${String(++shots).padStart(8)}0000`)];
-  comment.writeUInt32BE(crc32(comment.subarray(4, -4)), comment.length - 4);
-  response.end(Buffer.concat([file.subarray(0, -12), comment, file.subarray(-12)]));
+  response.end(exposure(scene));
 });
 await new Promise((listens) => camera.listen(0, "127.0.0.1", listens));
 const address = `127.0.0.1:${camera.address().port}/snapshot`;
 
-const plc = spawn(join(VENV, "bin/python"), ["-B", join(ROOT, "tests/page/plc.py")], { stdio: ["pipe", "pipe", "inherit"] });
-const plcInput = new Console(plc.stdin);
-const lines = createInterface(plc.stdout)[Symbol.asyncIterator]();
-const plcPort = (await lines.next()).value;
+const plc = await startPlc();
 
 /** Shows the camera a part, and has the PLC trigger. Returns what the PLC reads. */
-async function inspect(part, file) {
+function inspect(part, file) {
   scene = file;
-  plcInput.log(String(part));
-  return JSON.parse((await lines.next()).value);
+  return plc.trigger(part);
 }
 
 const cluster = new Cluster(join(OUT, "setup"));
 after(() => {
   cluster.close();
   camera.close();
-  plc.kill();
 });
 for (const model of readdirSync(join(cluster.home, "models"))) rmSync(join(cluster.home, "models", model), { recursive: true });
 await cluster.start("press", ["up"], true);
@@ -67,21 +55,19 @@ const step = (name) => page.getByRole("list", { name: "Steps" }).getByRole("link
 const field = (name) => page.getByLabel(name, { exact: true });
 const station = async () => (await cluster.call("stations.list")).result.stations[0];
 
-/** Checks the screen as it is now. The full run also keeps it, in both widths and schemes. */
-async function look(name) {
-  await assertAccessible(page, name);
-  for (const width of IS_FULL ? [1440, 390] : []) {
-    await page.setViewportSize({ width, height: 900 });
-    for (const colorScheme of ["dark", "light"]) {
-      await page.emulateMedia({ colorScheme });
-      await assertAccessible(page, `${name}, ${colorScheme}`);
-      await page.screenshot({ path: join(OUT, "screenshots", `setup-${name}-${width}-${colorScheme}.png`), fullPage: true });
-    }
-  }
-  await page.setViewportSize({ width: 320, height: 900 });
-  await assertFits(page, name);
-  await page.setViewportSize({ width: 1440, height: 900 });
-}
+const look = (name) => lookAt(page, `setup-${name}`);
+const cameraTick = page.getByRole("list", { name: "Steps" }).getByRole("link", { name: "Camera" }).locator(".shape.good");
+
+testOutsidePlant("without a login, the first screen leads to a station and to the right login", async () => {
+  const visitor = await open(`${cluster.http("press")}/`);
+  await visitor.getByRole("link", { name: "Add a station" }).waitFor();
+  assert.deepEqual(await visitor.evaluate(() => performance.getEntriesByType("resource").map(({ name }) => name).filter((name) => name.includes("/setup"))), []);
+  await visitor.getByRole("link", { name: "Add a station" }).click();
+  await visitor.getByText("lineside login --role engineer").waitFor();
+  await visitor.getByText("lineside keys create --name NAME --role engineer").waitFor();
+  await lookAt(visitor, "setup-login");
+  await visitor.context().close();
+});
 
 test("a wrong password is a fixed error, and the right one gives the image", async () => {
   await page.getByRole("link", { name: "Add a station" }).waitFor();
@@ -93,11 +79,13 @@ test("a wrong password is a fixed error, and the right one gives the image", asy
   await page.getByRole("alert").getByText("camera_login").waitFor();
   expected(/502/);
   assert.ok(rejected > 0);
+  assert.equal(await cameraTick.count(), 0);
   assert.deepEqual([await field("Camera address").inputValue(), await field("User").inputValue()], [`http://${address}`, "admin"]);
   assert.doesNotMatch(await page.locator("body").innerText(), /body of an error/);
   await field("Password").fill(PASSWORD);
   await button("Connect").click();
   await page.getByText("300 × 300").waitFor();
+  await cameraTick.waitFor();
   await page.locator(".sharpness", { hasText: /Best: [1-9]/ }).waitFor();
 });
 
@@ -122,7 +110,7 @@ test("a region is drawn, moved and typed", async () => {
 test("without a model the PLC gets its handshake, and no part passes", async () => {
   await step("PLC");
   await page.getByLabel("Trigger").selectOption("modbus-client");
-  await field("PLC address").fill(`127.0.0.1:${plcPort}`);
+  await field("PLC address").fill(plc.address);
   await field("Deadline").fill("30s");
   await page.getByRole("row", { name: /12 \(40013\) Result/ }).waitFor();
   await button("Apply and connect").click();
@@ -171,6 +159,7 @@ let scores, threshold;
 test("teaching survives a closed tab, and its threshold is moved", async () => {
   await page.getByRole("link", { name: "Next: Teach" }).click();
   await page.getByLabel("Resolution").selectOption("112");
+  await page.getByRole("combobox", { name: /^Colour/ }).selectOption("false");
   await button("Teach").click();
   await page.getByRole("progressbar").waitFor();
   await look("progress");
@@ -182,6 +171,8 @@ test("teaching survives a closed tab, and its threshold is moved", async () => {
   const key = /#login=(.*)/.exec(link)[1];
   const { taught } = (await cluster.call("teaching.get", { station: "cells" }, key)).result;
   assert.deepEqual([taught.region, taught.good.length, taught.bad.length], [[15, 10, 285, 290], 30, 5]);
+  assert.ok(taught.checks.includes("surface") && !taught.checks.includes("colour"), String(taught.checks));
+  await page.getByRole("listitem").getByText("A wrong colour").waitFor();
   // Just above the mildest defect that the suggested threshold finds, so that the PLC shows which of the two counts.
   scores = taught.bad.map(({ score }) => score).sort();
   threshold = Math.ceil(1000 * scores.find((score) => score > 0.5) + 1) / 1000;
@@ -191,18 +182,20 @@ test("teaching survives a closed tab, and its threshold is moved", async () => {
   await page.locator(".figures div", { hasText: "Bad parts missed" }).getByText(`${scores.filter((score) => score <= threshold).length} of 5`).waitFor();
   await look("threshold");
   await button("Use this model").click();
-  await page.getByText("cells version 1 is ready for the station").waitFor();
+  await page.getByText("It is in the draft, and reaches the line with Apply").waitFor();
+  assert.deepEqual((await cluster.call("models.list")).result.models, []);
 });
 
 test("the applied station gives its verdicts to the PLC", async () => {
   await step("Review");
+  await page.getByText("All settings").click();
   const table = await page.locator(".command", { hasText: 'model = "cells"' }).innerText();
   assert.match(table, /region = \[15, 10, 285, 290\]/);
   assert.doesNotMatch(table, /hunter2/);
-  await until("the model loads", async () => (await page.locator(".notice").count()) === 0);
+  await page.getByText("Nothing was compared").waitFor();
   await look("review");
   await button("Apply").click();
-  await page.getByRole("heading", { name: "cells", exact: true }).waitFor();
+  await page.getByRole("heading", { name: "cells", exact: true }).waitFor({ timeout: 150_000 });
   await until("the new station", async () => (({ model, camera, plc }) => model === "cells" && camera?.up && plc?.connected)(await station()));
 
   const results = [];
@@ -217,7 +210,14 @@ test("the applied station gives its verdicts to the PLC", async () => {
   await page.locator(".last-parts a.part.nok").first().click();
   // The record has the whole image.
   await page.getByRole("dialog").locator('svg[viewBox="0 0 300 300"] .region').waitFor();
-  await page.getByRole("dialog").getByText(`Threshold ${threshold}`).first().waitFor();
+  await page.getByRole("dialog").getByText(`Threshold ${threshold.toFixed(3)}`).first().waitFor();
+  await page.getByRole("dialog").getByText(/^Failed check: /).first().waitFor();
+  await page.getByRole("dialog").locator("rect.heat").waitFor();
+  await page.getByRole("dialog").getByRole("button", { name: "Enlarge the image" }).press("Enter");
+  await button("4×").click();
+  await until("a magnified image", () => page.locator(".stage").evaluate((stage) => stage.scrollWidth > 3 * stage.clientWidth));
+  await page.keyboard.press("Escape");
+  await page.locator(".stage").waitFor({ state: "detached" });
   await page.keyboard.press("Escape");
 });
 
@@ -226,6 +226,7 @@ test("a changed region warns until the model is taught again, and the password i
   await page.getByRole("link", { name: "Change" }).click();
   assert.equal(await field("Password").getAttribute("placeholder"), "stored");
   await button("Whole image").click();
+  await page.getByRole("row", { name: "Region 15, 10, 285, 290 Whole image" }).waitFor();
   await step("Teach");
   await page.getByText("The region has changed since").waitFor();
   await step("Review");

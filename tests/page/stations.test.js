@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, confirmReview, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
 const MODELS = ["part-finder", "surface-defects", "tray-inspection"];
@@ -184,11 +184,41 @@ test("an engineer is sent to the CA host, and there gives a station an existing 
   await tab.getByRole("alert").getByText("this file is not the backbone").waitFor();
   expected(/400.*backbone/);
   await tab.getByRole("button", { name: "Vorhandenes Modell verwenden" }).click();
-  await tab.getByRole("combobox").selectOption("surface-defects");
+  await tab.getByRole("combobox", { name: /^Modell/ }).selectOption("surface-defects");
   await go(tab, "setup/belt?step=review");
-  await tab.getByText('model = "surface-defects"').waitFor();
-  await tab.getByRole("button", { name: "Übernehmen" }).click();
+  await tab.getByText("Modell: tray-inspection → surface-defects").waitFor();
+  await confirmReview(tab);
+  await assertFits(tab, "review");
+  await tab.getByRole("button", { name: "Übernehmen", exact: true }).click();
   await until("the new model", async () => (await inspect("new"))?.model === "surface-defects");
+  await tab.context().close();
+});
+
+test("a recipe is copied and removed in the draft alone, and an earlier revision is restored", async () => {
+  const { key } = JSON.parse(cluster.run("keys", "create", "--name", "ben", "--role", "engineer", "--json"));
+  await cluster.accepts("press", key);
+  const tab = await open(`${cluster.http("press")}/#login=${key}`);
+  const press = (name, within = tab) => within.getByRole("button", { name, exact: true }).click();
+  const name = '<img src=x onerror="alert(1)">';
+  await go(tab, "setup/belt?step=teach");
+  await press("Copy the recipe");
+  await tab.getByLabel("Name", { exact: true }).fill(name);
+  await press("Add to the draft");
+  await tab.getByRole("row", { name: "Model – surface-defects" }).waitFor();
+  assert.deepEqual(await tab.locator(".recipe option").allTextContents(), ["0: surface-defects", `2: ${name}`]);
+  await press("Remove the recipe");
+  await press("Remove the recipe", tab.getByRole("group"));
+  await tab.getByRole("row", { name: "Model surface-defects surface-defects" }).waitFor();
+  assert.equal((await cluster.call("stations.settings", { station: "belt" }, key)).result.settings.recipes, undefined);
+
+  await tab.getByRole("link", { name: "History" }).click();
+  await tab.locator(".revisions > li").first().filter({ hasText: /anna.*Model: tray-inspection → surface-defects/ }).waitFor();
+  await assertAccessible(tab, "history");
+  await press("Restore", tab.locator(".revisions > li").last());
+  await press("Restore", tab.getByRole("group"));
+  await confirmReview(tab);
+  await press("Apply");
+  await until("the earlier model", async () => (await inspect("restored"))?.model === "tray-inspection");
   await tab.context().close();
 });
 

@@ -41,6 +41,18 @@ def test_a_switch_a_drain_and_sigterm_lose_no_part(pair, family):
         pair.check()
 
 
+def test_a_new_recipe_loses_no_part_and_reaches_the_standby(pair):
+    pair.start_line("modbus")
+    active = pair.settle()
+    pair.push("press", pair.table(trigger=pair.trigger, model="other", version=1))
+    pair.wait_until(lambda: pair.conveyor.outcomes[-1].model == "other")
+    assert pair.settle() == active
+    pair.switch(active)
+    assert pair.settle() == other(active)
+    assert {one.model for one in pair.convey(5)} == {"other"}
+    pair.check()
+
+
 def test_a_rollout_loses_no_part(pair):
     pair.start_line("modbus")
     (folder := pair.home / "laptop").mkdir()

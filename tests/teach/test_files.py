@@ -98,6 +98,15 @@ def test_a_pipeline_judges_each_part(member):
     tray = Image.fromarray(np.hstack([part(0), part(31, "stain")]))
     result = member.call("/v2/models/trays/predict", png(tray))
     assert {box["label"]: box["results"]["each"]["verdict"] for box in result["boxes"]} == {"left": "OK", "right": "NOK"}
+    [failed] = [box["results"]["each"]["anomaly"]["failed_checks"] for box in result["boxes"] if box["label"] == "right"]
+    assert "colour" in [check["label"] for check in failed]
+
+
+def test_other_proportions_get_no_verdict_where_no_position_tells_the_view(member, report):
+    assert report["checks"] == ["surface", "colour"]
+    response = member.post("/v2/models/plates/predict", png(part(0).crop((0, 0, HEIGHT, HEIGHT))))
+    assert response.status == 400 and b"does not show the view that was taught" in response.body
+    assert member.call("/v2/models/plates/predict", png(part(0).resize((2 * WIDTH, 2 * HEIGHT))))["verdict"] == "OK"
 
 
 def test_models_shows_the_report(home, member):

@@ -22,7 +22,8 @@ def test_a_station_learns_from_corrections(line, tmp_path):
     line.wait_until(lambda: UNKNOWN in line.run("stations").stdout)
 
     stamped, stained = line.inspect("stamped", part(20, "stamp")), line.inspect("stained", part(21, "stain"))
-    assert [record["verdict"] for record in [stamped, stained, line.inspect("other", part(22, "stamp"))]] == ["nok"] * 3
+    assert [record["verdict"] for record in [stamped, stained, line.inspect("other", part(27, "stamp"))]] == ["nok"] * 3
+    assert "colour" in [found["label"] for found in stained["labels"]]
     assert line.inspect("plain", part(0))["verdict"] == "ok"
     assert line.call("/v2/models/plates/predict?heatmap", png(part(21, "stain")))["heatmap"]["png"]
 
@@ -32,6 +33,8 @@ def test_a_station_learns_from_corrections(line, tmp_path):
     code, held = line.teach("--records", "press")
     origins = [image["origin"] for image in held["report"]["good"] + held["report"]["bad"]]
     assert sorted(origins) == ["correction"] * 2 + ["folder"] * 12
+    # The stamp is odd, and teaches because somebody has corrected its record.
+    assert ([image["kept"] for image in held["report"]["odd"]], held["report"]["changes"]["images_added"]) == ([True], 2)
     # Nobody has said that the other stamped part is good.
     [comparison] = held["comparisons"]
     assert (comparison["images"], [change["part"] for change in comparison["changes"]]) == (2, ["other"])

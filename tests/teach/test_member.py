@@ -43,8 +43,9 @@ def test_it_takes_the_backbone_as_a_file_and_teaches_one_model_at_a_time(tmp_pat
         engineer.call("teaching.cancel", station="press")
         assert (ended()["taught"], ended()["error"]) == (None, None)
 
-        engineer.call("teaching.start", **start)
-        assert len(member.wait_until(ended, TIMEOUT_S)["taught"]["good"]) == 10
+        engineer.call("teaching.start", **start, colour=False)
+        taught = member.wait_until(ended, TIMEOUT_S)["taught"]
+        assert (len(taught["good"]), taught["checks"], taught["odd"]) == (10, ["surface"], [])
         assert engineer.call("teaching.publish", station="press", threshold=0.55) == {"model": "plates", "version": "1"}
         member.wait_for_models(["plates"])
         assert "replace" in engineer.error("teaching.publish", station="press")

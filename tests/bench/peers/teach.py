@@ -1,4 +1,4 @@
-"""What a taught model finds and costs: `just bench teach`. Takes about twenty minutes."""
+"""What a taught model finds and costs: `just bench teach`. Takes about half an hour."""
 
 import argparse
 import ctypes
@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import assemblies
 import numpy as np
 import onnx.utils
 import onnxruntime
@@ -27,6 +28,11 @@ CORES = len(os.sched_getaffinity(0))
 CELLS = ROOT / "target/elpv/elpv_dataset/data"
 DRAWS, ROUNDS = 5, 3
 TAUGHT_GOOD, TAUGHT_BAD, TESTED = 30, 10, 100
+# Drawn assemblies: draws, good images of each, and test images of each kind in each.
+ASSEMBLY_DRAWS, ASSEMBLY_GOOD, ASSEMBLY_TESTED = 3, 20, 12
+# The constants of the method were chosen on seeds below this one, and not on the fuse box.
+ASSEMBLY_SEED = 10_000
+RELEASE = "0fd72e1"
 CAMERA = (2448, 2048)
 M_MMAP_THRESHOLD = -3
 
@@ -48,9 +54,13 @@ class Taught:
 
 
 def cells() -> tuple[list[Path], list[Path]]:
-    """Monocrystalline cells that their authors label as certainly good, and as certainly defective."""
+    """Monocrystalline cells that their authors label as certainly good, and as certainly defective.
+
+    Without each third one: those chose the constants of the method.
+    """
     rows = [line.split() for line in (CELLS / "labels.csv").read_text().splitlines()]
     good, bad = ([CELLS / file for file, share, kind in rows if kind == "mono" and float(share) == wanted] for wanted in (0, 1))
+    del good[::3], bad[::3]
     return good, bad
 
 
@@ -130,7 +140,8 @@ def patchcore(images: Draw, backbone: str) -> float:
 
 
 def quality(binary: Path, home: Path, name: str, files: tuple[list[Path], list[Path]], peer: str | None) -> None:
-    print(f"\n{name}: draw, AUROC, PatchCore's, and for good rejected and bad missed: in the test (reported interval)")
+    print(f"\n{name}: draw, AUROC, PatchCore's, missed at 10 % false rejects,")
+    print("and for good rejected and bad missed: in the test (reported interval)")
     rows = []
     for seed in range(DRAWS):
         images = draw(seed, *files)
@@ -142,11 +153,42 @@ def quality(binary: Path, home: Path, name: str, files: tuple[list[Path], list[P
         shares = [float(np.mean(np.greater(good, 0.5))), float(np.mean(np.less_equal(bad, 0.5)))]
         rates = list(zip(shares, [chosen["good_rejected"], chosen["bad_missed"]], strict=True))
         is_within = all(rate["low"] <= share <= rate["high"] for share, rate in rates)
-        rows.append([auroc(good, bad), patchcore(images, peer) if peer else np.nan, *shares, float(is_within)])
+        at_a_tenth = float(np.mean(np.less_equal(bad, np.quantile(good, 0.9))))
+        rows.append([auroc(good, bad), patchcore(images, peer) if peer else np.nan, *shares, float(is_within), at_a_tenth])
         told = "  ".join(f"{share:.0%} ({rate['low']:.0%} to {rate['high']:.0%})" for share, rate in rates)
-        print(f"{seed}  {rows[-1][0]:.1f}  {rows[-1][1]:.1f}  {told}", flush=True)
-    ours, theirs, rejected, missed, within = np.mean(rows, axis=0)
-    print(f"mean  {ours:.1f}  {theirs:.1f}  {rejected:.0%}  {missed:.0%}; both rates within in {within * DRAWS:.0f} of {DRAWS}")
+        print(f"{seed}  {rows[-1][0]:.1f}  {rows[-1][1]:.1f}  {at_a_tenth:.1%}  {told}", flush=True)
+    ours, theirs, rejected, missed, within, at_a_tenth = np.mean(rows, axis=0)
+    print(f"mean  {ours:.1f}  {theirs:.1f}  {at_a_tenth:.1%}  {rejected:.0%}  {missed:.0%}", end="; ")
+    print(f"both rates within in {within * DRAWS:.0f} of {DRAWS}")
+
+
+def drawn(home: Path, name: str, kind: str, seeds: range) -> list[Path]:
+    files = [home / f"{name}-{seed}.bmp" for seed in seeds]
+    for file, seed in zip(files, seeds, strict=True):
+        assemblies.render(name, seed, kind).save(file)
+    return files
+
+
+def components(binary: Path, home: Path) -> None:
+    """From good images alone, none of which has a disturbance."""
+    kinds = [*assemblies.FAULTS, "none", *assemblies.DISTURBANCES]
+    print(f"\ndrawn assemblies, not OK of {ASSEMBLY_DRAWS * ASSEMBLY_TESTED} each: {', '.join(kinds)}")
+    totals = np.zeros(len(kinds))
+    for name in assemblies.ASSEMBLIES:
+        counts = np.zeros(len(kinds), int)
+        for first in range(ASSEMBLY_SEED, ASSEMBLY_SEED + 1000 * ASSEMBLY_DRAWS, 1000):
+            teach(binary, home / "run", drawn(home, name, "", range(first, first + ASSEMBLY_GOOD)))
+            with serving(binary, home / "run") as member:
+                member.wait_for_models(["taught"])
+                for at, kind in enumerate(kinds):
+                    start = first + 100 * (at + 1)
+                    files = drawn(home / "run", name, kind, range(start, start + ASSEMBLY_TESTED))
+                    counts[at] += np.greater(scores(member, files), 0.5).sum()
+        print(name, *counts, sep="  ", flush=True)
+        totals += counts
+    shares, faults = totals / (len(assemblies.ASSEMBLIES) * ASSEMBLY_DRAWS * ASSEMBLY_TESTED), len(assemblies.FAULTS)
+    print(f"caught: wrong colour {shares[0]:.1%}; missing, moved or swapped {shares[1:faults].mean():.1%}")
+    print(f"good ones rejected: as taught {shares[faults]:.1%}, disturbed {shares[faults + 1 :].mean():.1%}")
 
 
 def seconds(work: Callable[[], object]) -> float:
@@ -157,9 +199,11 @@ def seconds(work: Callable[[], object]) -> float:
 
 def cost(binary: Path, home: Path) -> None:
     photographs = []
-    for file in cells()[0][:500]:
-        photographs.append(home / f"{file.stem}.jpg")
-        Image.open(file).convert("RGB").resize(CAMERA).save(photographs[-1], quality=90)
+    good = cells()[0]
+    # There are fewer cells than that, so some come again, upside down.
+    for at, file in enumerate((good * 2)[:500]):
+        photographs.append(home / f"{at}.jpg")
+        Image.open(file).convert("RGB").rotate(180 * (at // len(good))).resize(CAMERA).save(photographs[-1], quality=90)
     print("\n50 images of 5 MP: teaching, serving them, ratio, peak memory")
     fifty = []
     for _ in range(ROUNDS):
@@ -195,11 +239,32 @@ def one_part(binary: Path, home: Path) -> None:
     print(f"\none part over HTTP {whole:.0f} ms, the backbone alone {alone:.0f} ms: {whole / alone:.2f}")
 
 
+def against_release(binary: Path, home: Path) -> None:
+    """One part with all three checks, against the model that 0.4.0 teaches from the same images. Both run on one thread."""
+    released = Path(subprocess.run([ROOT / "tests/released/binary", RELEASE], stdout=subprocess.PIPE, text=True).stdout.strip())
+    if not released.is_file():
+        raise SystemExit("the time of one part is not measured: it needs that binary")
+    *good, part = drawn(home, "board", "", range(ASSEMBLY_SEED, ASSEMBLY_SEED + 51))
+    for name, program in [("new", binary), ("old", released)]:
+        settings = teach(program, home / name, good).model.with_name("model.toml")
+        settings.write_text(settings.read_text() + "\n[instances]\nthreads = 1\n")
+    with serving(released, home / "old") as member:
+        member.wait_for_models(["taught"])
+        [expected] = scores(member, [part])
+    (home / "old/models/taught").rename(home / "new/models/released")
+    with serving(binary, home / "new") as member:
+        member.wait_for_models(["taught", "released"])
+        new, old = (partial(member.call, f"/v2/models/{name}/predict", part.read_bytes()) for name in ["taught", "released"])
+        assert old()["anomaly"]["score"] == expected, "a model of 0.4.0 has another score"
+        ours, theirs = np.median([(seconds(new), seconds(old)) for _ in range(60)], axis=0) * 1000
+    print(f"\none part {ours:.0f} ms, with 0.4.0's model {theirs:.0f} ms: {ours / theirs:.2f}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, default=ROOT / "target/dist/lineside")
     parser.add_argument("--peer", default="wide_resnet50_2", help="PatchCore's backbone; empty for no peer")
-    parser.add_argument("--only", choices=["cells", "parts", "cost", "one-part"])
+    parser.add_argument("--only", choices=["cells", "parts", "assemblies", "cost", "one-part", "release"])
     arguments = parser.parse_args()
     binary = arguments.binary.resolve()
     with tempfile.TemporaryDirectory() as directory:
@@ -207,8 +272,10 @@ def main() -> None:
         steps: dict[str, Callable[[], None]] = {
             "cells": lambda: quality(binary, home, "solar cells", cells(), arguments.peer),
             "parts": lambda: quality(binary, home, "sample parts", sample_parts(home), None),
+            "assemblies": lambda: components(binary, home),
             "cost": lambda: cost(binary, home),
             "one-part": lambda: one_part(binary, home),
+            "release": lambda: against_release(binary, home),
         }
         for name, step in steps.items():
             if arguments.only in (None, name):

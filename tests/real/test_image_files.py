@@ -1,0 +1,150 @@
+"""Files as cameras save them, written by Pillow, give the result of the same pixels in 8 bits, or say why not."""
+
+import io
+import shutil
+import struct
+import zlib
+
+import numpy as np
+import pytest
+from harness import ROOT, Member, copy_models, run
+from PIL import Image
+
+SAMPLES = ROOT / "models/samples/surface-defects"
+GOOD, BAD = (np.asarray(Image.open(SAMPLES / f"{name}-00.png")) for name in ("ok", "scratch"))
+NEW_SUBFILE_TYPE, MAX_SAMPLE_VALUE, SAMPLE_FORMAT = 254, 281, 339
+DEPTHS = [10, 12, 14, 16]
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory):
+    """`surface-defects` has an image check and no depth, `plain` has neither, and `bits-N` has both."""
+    home = tmp_path_factory.mktemp("image-files")
+    models = copy_models(home / "models", ["surface-defects"])
+    settings = (models / "surface-defects/model.toml").read_text()
+    variants = {f"bits-{bits}": settings.replace("[predict]\n", f"[predict]\nbit_depth = {bits}\n") for bits in DEPTHS}
+    variants["plain"] = settings.partition("[predict.image_check]")[0]
+    for name, text in variants.items():
+        (shutil.copytree(models / "surface-defects", models / name) / "model.toml").write_text(text)
+    step = '[[steps]]\nname = "{0}"\nmodel = "{0}"\n'
+    (models / "both.toml").write_text(step.format("bits-12") + step.format("plain"))
+    with Member(home, models=models) as member:
+        member.wait_for_models(["surface-defects", "both", *variants])
+        yield member
+
+
+def saved(pixels, kind="PNG", **options):
+    file = io.BytesIO()
+    (Image.fromarray(pixels) if isinstance(pixels, np.ndarray) else pixels).save(file, kind, **options)
+    return file.getvalue()
+
+
+def deep(pixels, bits):
+    return np.rint(pixels * ((2**bits - 1) / 255)).astype("u2")
+
+
+def with_chunk(png, name, data):
+    return png[:33] + struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data)) + png[33:]
+
+
+def predict(member, model, file):
+    result = member.call(f"/v2/models/{model}/predict", file)
+    del result["model_name"]
+    return result
+
+
+def rejection(member, model, file):
+    response = member.post(f"/v2/models/{model}/predict", file)
+    assert response.status == 400, response.body
+    return response.json()["error"]
+
+
+@pytest.mark.parametrize("bits", DEPTHS)
+@pytest.mark.parametrize("pixels", [GOOD, BAD], ids=["good", "bad"])
+def test_a_file_at_its_depth_gives_the_result_of_8_bits(member, bits, pixels):
+    expected, samples = predict(member, "surface-defects", saved(pixels)), deep(pixels, bits)
+    big_endian = Image.frombytes("I;16B", samples.shape[::-1], samples.astype(">u2").tobytes())
+    for file in [saved(samples), saved(samples, "TIFF", compression="tiff_lzw"), saved(big_endian, "TIFF"), saved(pixels)]:
+        assert predict(member, f"bits-{bits}", file) == expected
+
+
+def test_a_model_without_the_setting_keeps_its_result_and_names_it(member):
+    samples = deep(GOOD, 12)
+    dark = predict(member, "plain", saved(np.rint(samples / 257).astype("u1")))
+    for file in [saved(samples), saved(samples, "TIFF", tiffinfo={MAX_SAMPLE_VALUE: 4095})]:
+        result = predict(member, "plain", file)
+        (warning,) = result.pop("warnings")
+        assert (result, "bit_depth" in warning) == (dark, True)
+        assert member.post("/v2/models/plain/predict?verdict", file).headers["x-lineside-warning"] == warning
+        assert b"bit_depth" in member.post("/v2/models/surface-defects/predict", file).body
+    assert "warnings" not in predict(member, "plain", with_chunk(saved(deep(GOOD, 16)), b"sBIT", b"\x0c"))
+
+
+def test_a_dark_part_is_not_brightened(member):
+    dark = GOOD // 8
+    responses = [member.post("/v2/models/bits-12/predict", saved(pixels)).json() for pixels in (deep(dark, 12), dark)]
+    of_deep, of_bytes = (response.get("image_check") or response["error"] for response in responses)
+    assert of_deep == of_bytes and "dark" in str(of_deep)
+
+
+def test_values_beyond_the_depth_are_rejected_unless_a_station_scaled_them(member):
+    samples = deep(GOOD, 12)
+    samples[5, 5] = 4096
+    assert "bit_depth = 12 would clip" in rejection(member, "bits-12", saved(samples))
+    scaled = with_chunk(saved(deep(GOOD, 16)), b"fuLL", b"\x0c")
+    assert predict(member, "bits-12", scaled) == predict(member, "bits-12", saved(GOOD))
+
+
+def test_each_step_of_a_pipeline_reads_at_its_own_depth(member):
+    file = saved(deep(BAD, 12))
+    response = predict(member, "both", file)
+    for step in response["steps"]:
+        best = predict(member, step["name"], file)["labels"][0]
+        assert step["result"]["labels"][0] == pytest.approx(best)
+    assert response["warnings"] == predict(member, "plain", file)["warnings"]
+
+
+@pytest.mark.parametrize("kind", ["TIFF", "PNG", "MPO"])
+def test_a_second_frame_is_named(member, kind):
+    file = saved(GOOD, kind, save_all=True, append_images=[Image.fromarray(BAD)])
+    result = predict(member, "plain", file)
+    assert "several pages or frames" in result.pop("warnings")[0]
+    assert result == predict(member, "plain", saved(GOOD, kind))
+
+
+def test_a_preview_is_no_second_frame(member):
+    preview = Image.fromarray(GOOD).reduce(4)
+    assert "warnings" not in predict(member, "plain", saved(GOOD, "MPO", save_all=True, append_images=[preview.copy()]))
+    preview.encoderinfo = {"tiffinfo": {NEW_SUBFILE_TYPE: 1}}
+    file = saved(GOOD, "TIFF", save_all=True, append_images=[preview])
+    assert predict(member, "plain", file) == predict(member, "plain", saved(GOOD))
+
+
+def test_a_channel_that_the_model_does_not_get_is_named(member):
+    opaque = Image.fromarray(GOOD).convert("RGBA")
+    assert "warnings" not in predict(member, "plain", saved(opaque))
+    four = np.dstack([GOOD, GOOD, GOOD, BAD])
+    for file in [saved(four), saved(Image.frombytes("RGBX", opaque.size, four.tobytes()), "TIFF")]:
+        assert "further channel" in predict(member, "plain", file)["warnings"][0]
+
+
+def test_a_valid_tiff_is_read_or_unsupported(member):
+    gray = Image.fromarray(GOOD)
+    assert predict(member, "plain", saved(gray, "TIFF", big_tiff=True)) == predict(member, "plain", saved(GOOD))
+    for file in [
+        *(saved(gray.convert(mode), "TIFF") for mode in ("P", "LA", "F", "I", "YCbCr")),
+        saved(deep(GOOD, 12), "TIFF", tiffinfo={SAMPLE_FORMAT: 2}),
+        saved(gray.convert("1"), "TIFF", compression="group3"),
+    ]:
+        error = rejection(member, "plain", file)
+        assert "unsupported kind" in error and "save it as" in error and "broken" not in error
+
+
+def test_limits_are_found_at_the_models_depth(tmp_path):
+    files = sorted(SAMPLES.glob("ok-*.png"))
+    for file in files:
+        (tmp_path / file.name).write_bytes(saved(deep(np.asarray(Image.open(file)), 12)))
+    expected = run("models", "limits", *files).stdout
+    assert "min_brightness" in expected
+    assert run("models", "limits", tmp_path, "--bit-depth", "12").stdout == expected
+    assert "--bit-depth" in run("models", "limits", tmp_path).stderr
