@@ -395,6 +395,7 @@ export default {
   between: (min, max) => `Grenzen: ${min} bis ${max}`,
   atLeast: (min) => `Grenze: mindestens ${min}`,
   ofDeadline: (time, deadline) => `${time} von höchstens ${deadline}`,
+  p99OfParts: (n, time) => `p99 der letzten Teile (${n}): ${time}`,
   selected: (n) => `${n} ausgewählt`,
   markAs: (verdict) => `Als ${verdict} markieren`,
   causes: { inactive: "keine aktive Maschine", untaught: "nicht eingelernt", machine: "Maschine ausgefallen", model: "kein Modell", camera: "kein Bild", plc: "keine SPS", settings: "falsche Einstellungen", image: "Bildprüfung schlägt fehl", recipe: "unbekanntes Rezept", slow: "zu langsam", error: "kein Urteil" },

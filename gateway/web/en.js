@@ -430,6 +430,7 @@ const en = {
   between: (/** @type {string} */ min, /** @type {string} */ max) => `Limits: ${min} to ${max}`,
   atLeast: (/** @type {string} */ min) => `Limit: at least ${min}`,
   ofDeadline: (/** @type {string} */ time, /** @type {string} */ deadline) => `${time} of at most ${deadline}`,
+  p99OfParts: (/** @type {number} */ n, /** @type {string} */ time) => `p99 of recent parts (${n}): ${time}`,
   selected: (/** @type {number} */ n) => `${n} selected`,
   markAs: (/** @type {string} */ verdict) => `Mark as ${verdict}`,
   causes: byName({ inactive: "no active machine", untaught: "not taught", machine: "machine is down", model: "no model", camera: "no image", plc: "no PLC", settings: "wrong settings", image: "image check fails", recipe: "unknown recipe", slow: "too slow", error: "no verdict" }),

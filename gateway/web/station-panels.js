@@ -77,7 +77,7 @@ export function imageCheck(station) {
 }
 
 /** @param {Station} station */
-export function timing({ last, deadline_ms }) {
+export function timing({ last, deadline_ms, p99_ms, p99_parts = 0 }) {
   if (!last || !deadline_ms) return panel(t.timing, h("p", { class: "small" }, t.noPartYet));
   /** @type {[string, string, number][]} */
   const spans = [["none", t.imageWait, last.image_wait_ms ?? last.total_ms], ["ok", t.inference, last.inference_ms ?? 0]];
@@ -86,5 +86,6 @@ export function timing({ last, deadline_ms }) {
     h("p", null, t.ofDeadline(duration(last.total_ms * 1000), duration(deadline_ms * 1000))),
     h("div", { class: "scale spans", "aria-hidden": "true" }, spans.map(([name, , ms]) => h("span", { class: `layer ${name}`, style: { width: `${(100 * ms) / deadline_ms}%` } }))),
     legend(spans.map(([name, label, ms]) => [name, `${label} ${duration(ms * 1000)}`])),
+    typeof p99_ms === "number" && h("p", { class: "small" }, t.p99OfParts(p99_parts, t.ofDeadline(duration(p99_ms * 1000), duration(deadline_ms * 1000)))),
   );
 }

@@ -22,6 +22,7 @@ const PARTS = 8;
  * As `stations.list` has it. One that does not run has only the fields up to `problems`.
  * @typedef {{name: string, member: string, model: string, recipes?: Record<string, string>, running: boolean, trigger: string,
  *   problems: string[], warnings?: string[], takes_calls?: boolean, camera_triggers?: boolean, deadline_ms?: number,
+ *   p99_ms?: number | null, p99_parts?: number,
  *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
  *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean,
  *   recipe_details?: Record<string, import("./recipes.js").Recipe>, active?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station

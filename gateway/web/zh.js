@@ -391,6 +391,7 @@ export default {
   between: (min, max) => `限值：${min} 至 ${max}`,
   atLeast: (min) => `限值：至少 ${min}`,
   ofDeadline: (time, deadline) => `${time}，时限 ${deadline}`,
+  p99OfParts: (n, time) => `最近 ${n} 件的 p99：${time}`,
   selected: (n) => `已选 ${n} 个`,
   markAs: (verdict) => `标记为 ${verdict}`,
   causes: { inactive: "没有运行中的机器", untaught: "尚未示教", machine: "机器已宕机", model: "没有模型", camera: "没有图像", plc: "没有 PLC", settings: "设置有误", image: "图像检查未通过", recipe: "未知配方", slow: "太慢", error: "没有判定" },

@@ -14,6 +14,9 @@
 //! **Starvation.** The oldest request leads every [`OLDEST_EVERY`]th batch, whatever its priority and deadline. A ready
 //! request with `n` older ones therefore runs within `16 × (n + 1)` batches, however many arrive later.
 //!
+//! **Inspections**, the requests with line priority, come before all that, and run alone. After [`LINE_RUNS_MAX`] in a
+//! row, one batch of other requests runs. Only those batches count above.
+//!
 //! **Batch delay.** A request waits for its batch to fill until `max_delay` or half of its time budget has passed, a
 //! preferred size is reached, or another request no longer fits. The delay of one shape never holds up another, and
 //! with a delay of zero no request waits while a session is idle.
@@ -33,6 +36,12 @@ mod tests;
 
 /// Interval, in batches, at which the oldest request leads. It delays urgent requests by at most a sixteenth.
 const OLDEST_EVERY: u32 = 16;
+
+/// Inspections in a row that other requests wait for.
+const LINE_RUNS_MAX: u32 = 15;
+
+/// The level of inspections in a [`Key`]. The priorities follow it.
+const LINE_LEVEL: u8 = 0;
 
 /// Maximum number of oversized requests skipped per batch: its last row is not worth a scan of ten thousand requests.
 const SKIPPED_MAX: usize = 64;
@@ -89,6 +98,8 @@ pub(crate) struct RequestMeta {
     pub(crate) shape: Option<Arc<[u64]>>,
     /// The requested priority; 0 if unspecified.
     pub(crate) priority: u8,
+    /// Whether it has line priority.
+    pub(crate) is_line: bool,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     /// The sequence id. Requests of one sequence run in order and unbatched.
@@ -135,8 +146,10 @@ pub(crate) struct Batcher<J> {
     rules: BatchRules,
     /// The id of the next request. Ids ascend in arrival order.
     next_id: u64,
-    /// Number of batches taken, wrapping.
+    /// Number of batches taken, wrapping. Inspections do not count.
     batches: u32,
+    /// Inspections in a row that were taken while other requests were ready.
+    line_runs: u32,
     /// Requests that are not blocked by their sequence, by id.
     ready: BTreeMap<u64, Item<J>>,
     /// Index of `ready`: deadlines and ids for each priority level.
@@ -160,6 +173,7 @@ impl<J> Batcher<J> {
             rules,
             next_id: 0,
             batches: 0,
+            line_runs: 0,
             ready: BTreeMap::new(),
             by_level: BTreeMap::new(),
             by_shape: HashMap::new(),
@@ -172,9 +186,10 @@ impl<J> Batcher<J> {
     pub(crate) fn push(&mut self, mut request: WaitingRequest<J>) {
         let meta = &mut request.meta;
         // Dropping the shape makes a request run alone, as it must in a sequence or if it fills a batch by itself.
-        let alone = meta.sequence.is_some() || self.rules.full_size() <= meta.rows;
+        let alone = meta.is_line || meta.sequence.is_some() || self.rules.full_size() <= meta.rows;
         meta.shape = meta.shape.take().filter(|_| !alone);
-        let key = Key { level: self.rules.level(meta.priority), deadline: meta.deadline, id: self.next_id };
+        let level = if meta.is_line { LINE_LEVEL } else { self.rules.level(meta.priority).saturating_add(1) };
+        let key = Key { level, deadline: meta.deadline, id: self.next_id };
         self.next_id += 1;
         let item = Item { delay_end: delay_end(meta, self.rules.max_delay), key, request };
         let Some(sequence) = &item.request.meta.sequence else { return self.insert_ready(item) };
@@ -199,11 +214,19 @@ impl<J> Batcher<J> {
         let batch = self
             .batch_led_by(leader, now)
             .or_else(|| self.overdue_batch(now))
-            .or_else(|| self.full_batch(now));
+            .or_else(|| self.full_batch(now))
+            // A request that waits for its batch to fill holds up no inspection, even when it is its turn.
+            .or_else(|| self.by_level.get(&LINE_LEVEL)?.first().map(|(_, id)| vec![*id]));
         match (batch, self.by_delay_end.first()) {
             (Some(ids), _) => {
-                self.batches = self.batches.wrapping_add(1);
-                BatchDecision::Run(ids.into_iter().filter_map(|id| self.remove_ready(id)).collect())
+                let batch: Vec<_> = ids.into_iter().filter_map(|id| self.remove_ready(id)).collect();
+                if batch.first().is_some_and(|first| first.meta.is_line) {
+                    let overtakes = self.first_of_others().is_some();
+                    self.line_runs = if overtakes { self.line_runs.saturating_add(1) } else { 0 };
+                } else {
+                    (self.batches, self.line_runs) = (self.batches.wrapping_add(1), 0);
+                }
+                BatchDecision::Run(batch)
             }
             (None, Some((delay_end, _))) => BatchDecision::WaitUntil(*delay_end),
             (None, None) => unreachable!("every delayed request is in `by_delay_end`"),
@@ -295,10 +318,22 @@ impl<J> Batcher<J> {
 
     /// Returns the id of the request that leads the next batch.
     fn next_leader(&self) -> Option<u64> {
-        if self.batches % OLDEST_EVERY == OLDEST_EVERY - 1 {
-            return self.ready.keys().next().copied();
+        let (level, requests) = self.by_level.first_key_value()?;
+        let first = requests.first().map(|(_, id)| *id);
+        if *level == LINE_LEVEL && self.line_runs < LINE_RUNS_MAX {
+            return first;
         }
-        self.by_level.values().next()?.first().map(|(_, id)| *id)
+        if self.batches % OLDEST_EVERY == OLDEST_EVERY - 1 {
+            let oldest = self.ready.iter().find(|(_, item)| item.key.level != LINE_LEVEL);
+            return oldest.map(|(id, _)| *id).or(first);
+        }
+        if *level == LINE_LEVEL { self.first_of_others().or(first) } else { first }
+    }
+
+    /// Returns the id of the first ready request that is no inspection.
+    fn first_of_others(&self) -> Option<u64> {
+        let (_, requests) = self.by_level.range(LINE_LEVEL + 1..).next()?;
+        requests.first().map(|(_, id)| *id)
     }
 
     /// Returns the ids of the batch that `leader` leads, or `None` if it should wait for more requests.

@@ -8,17 +8,20 @@
 //!
 //! The choice is made for each run. A request that arrives meanwhile starts at once and shares the cores until that run or
 //! part ends. It waits only if its own session is lent, and then for one part.
+//!
+//! An inspection makes its choice as if there were no other work, which pauses before its next run or part.
 
 mod cores;
 mod instances;
 mod run_times;
 mod split;
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use lineside_node_repository::Signature;
 use lineside_node_runtime::{
     backend::{RunError, Session, Stopper},
+    line::LinePermit,
     measure::RunTime,
 };
 use lineside_wire::Tensor;
@@ -30,7 +33,7 @@ pub(crate) use self::{
     instances::{Elasticity, Instances, LockedSession},
     run_times::LONG_RUN,
 };
-use crate::{cancellation::Slot, reply::SavedTime};
+use crate::{cancellation::Slot, queue::ModelQueue, reply::SavedTime};
 
 /// Fewest parts for each core that beat a wide run: with fewer, cores stand idle while the last part runs.
 const PARTS_PER_CORE_MIN: u64 = 2;
@@ -42,18 +45,48 @@ pub(crate) struct ElasticSession<'a> {
     /// Stops borrowed sessions together with the own one.
     slot: &'a Slot,
     saved: SavedTime,
-    _core: CorePermit<'a>,
+    own_core: OwnCore<'a>,
+    _reserved: Option<LinePermit<'a>>,
+}
+
+/// The core of a request's own runs.
+struct OwnCore<'a> {
+    cores: &'a Cores,
+    permit: CorePermit<'a>,
+    queue: &'a ModelQueue,
+    paused: Cell<Duration>,
+}
+
+impl OwnCore<'_> {
+    fn give_way(&self) {
+        if self.cores.line().reserved() > 0 {
+            // An inspection that waits for a session of this model gets one only if their requests end.
+            let pause = self.permit.give_way(|| self.queue.has_line_queued());
+            self.paused.set(self.paused.get() + pause);
+        }
+    }
 }
 
 impl<'a> ElasticSession<'a> {
-    pub(crate) fn new(own: &'a mut dyn Session, instances: &'a Instances, slot: &'a Slot) -> Self {
-        Self {
-            own,
-            instances,
-            slot,
-            saved: SavedTime::default(),
-            _core: instances.cores.occupy(instances.threads),
-        }
+    /// Unless the request `is_line`, this pauses while a part is inspected: preprocessing takes a core too.
+    pub(crate) fn new(
+        own: &'a mut dyn Session,
+        instances: &'a Instances,
+        slot: &'a Slot,
+        queue: &'a ModelQueue,
+        is_line: bool,
+    ) -> Self {
+        let cores: &Cores = if is_line { instances.cores.of_line() } else { &instances.cores };
+        let reserved = is_line.then(|| instances.line().reserve(instances.line_cores()));
+        let own_core =
+            OwnCore { cores, permit: cores.occupy(instances.threads), queue, paused: Cell::default() };
+        own_core.give_way();
+        Self { own, instances, slot, saved: SavedTime::default(), own_core, _reserved: reserved }
+    }
+
+    /// How long the request has given way to inspections.
+    pub(crate) fn paused(&self) -> Duration {
+        self.own_core.paused.get()
     }
 
     /// Frees the core, and returns what borrowed ones saved.
@@ -65,7 +98,7 @@ impl<'a> ElasticSession<'a> {
 
     /// Whether the wide session serves so many parts better than idle sessions would.
     fn prefers_wide(&self, parts: u64) -> bool {
-        let Instances { wide, cores, .. } = self.instances;
+        let (wide, cores) = (&self.instances.wide, self.own_core.cores);
         let has_few_parts = |threads: u32| parts < PARTS_PER_CORE_MIN * u64::from(threads);
         wide.as_ref().is_some_and(|(wide, threads)| {
             has_few_parts(*threads) && !wide.is_broken() && cores.are_others_idle()
@@ -78,7 +111,7 @@ impl<'a> ElasticSession<'a> {
         if !self.instances.times().wants_wide(input_bytes(inputs)) {
             return None;
         }
-        let _cores = self.instances.cores.borrow_all()?;
+        let _cores = self.own_core.cores.borrow_all()?;
         let mut wide = wide.borrow()?;
         let ran =
             self.slot.stopping_also(&wide.session.stopper(), || timed(wide.session.as_mut(), inputs, wanted));
@@ -113,11 +146,17 @@ impl Session for ElasticSession<'_> {
         self.instances.is_on_cpu
     }
 
+    fn expects_part(&self) -> bool {
+        // Never for an inspection itself, whose cores have a gate that nobody reserves.
+        self.own_core.cores.line().expects_part()
+    }
+
     fn threads(&self) -> usize {
-        if self.instances.is_enabled { 1 + self.instances.cores.idle() } else { 1 }
+        if self.instances.is_enabled { 1 + self.own_core.cores.idle() } else { 1 }
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        self.own_core.give_way();
         let parts = self.instances.splitting.parts_max(inputs);
         // Most small requests end here, without a lock or a look at the clock.
         if parts < 2 && self.instances.wide.is_none() {

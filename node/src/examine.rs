@@ -213,6 +213,7 @@ fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError>
         trial,
         schema_trial: None,
         cache: None,
+        line: Arc::default(),
     })
 }
 

@@ -22,6 +22,8 @@
 //!   then by longest queue drop among callers.
 //! - **Dynamic batching** (`batcher`), with Triton's settings. Within a priority the order is earliest deadline first
 //!   rather than FIFO, and the oldest request leads every sixteenth batch to prevent starvation.
+//! - **Line priority** (`queue`, `batcher`, `elastic`): a station's inspection passes the limits and leads its queue,
+//!   and other work pauses while it runs.
 //!
 //! Limits: a node's waiting calls ([`NodeConfig::queue_max`]), 60 seconds for a call without a deadline, 1,024
 //! versions that serve, 2 GiB of a model file, 256 tensors and 64 MiB a call each way, 16 waiting orders to load or
@@ -40,7 +42,8 @@
 //! was accepted is answered, whatever the backend does: a panic in it costs the calls of one run and one session, which is
 //! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
 //! path of a call, but for its session's, the look-up of a long run's time, a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
-//! loaded, and in `rollout` while a new version proves itself. This crate knows no gateway and no HTTP.
+//! loaded, in `rollout` while a new version proves itself,
+//! and at the `LineGate` while a part is inspected. This crate knows no gateway and no HTTP.
 //!
 //! ```no_run
 //! # use std::{num::NonZeroUsize, time::Duration};

@@ -51,6 +51,9 @@ pub(crate) struct Model {
     pub(crate) generator: Option<Generator>,
     /// Its steps, where it is a pipeline.
     pub(crate) pipeline: Option<Arc<BoundPipeline>>,
+    /// The cores that an inspection with it keeps from other work.
+    pub(crate) line_cores: usize,
+    cores: Arc<Cores>,
     fingerprint: OnceLock<String>,
     jobs: RequestSender,
     /// Gone with the last worker.
@@ -115,6 +118,7 @@ impl Model {
                 sequences: sequences.clone(),
                 cache: cache.clone(),
                 counters: Arc::clone(&context.counters),
+                queue: Arc::clone(&queue),
                 scheduler: Arc::clone(&scheduler),
                 watch: Arc::clone(&context.watch),
             };
@@ -159,6 +163,8 @@ impl Model {
             sessions: ready.generator.as_ref().map_or(count, |generator| generator.info().slots),
             generator: ready.generator,
             pipeline: ready.pipeline,
+            line_cores: instances.line_cores(),
+            cores: Arc::clone(&context.cores),
             fingerprint: OnceLock::new(),
             jobs,
             scheduler: Arc::downgrade(&scheduler),
@@ -193,10 +199,15 @@ impl Model {
         })
     }
 
-    /// The same for the step of a pipeline, for which there is always room. May wait for the batcher's lock.
+    /// The same for a pipeline's step or an inspection, for which there is always room. May wait for the batcher's lock.
     pub(crate) fn push_step(&self, job: WaitingRequest<QueuedRequest>) -> Result<(), Box<QueuedRequest>> {
         let Some(scheduler) = self.scheduler.upgrade() else { return Err(Box::new(job.job)) };
+        let is_line = job.meta.is_line;
         scheduler.push(job);
+        if is_line {
+            // Paused requests may hold every session.
+            self.cores.line().wake();
+        }
         Ok(())
     }
 

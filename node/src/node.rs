@@ -190,7 +190,16 @@ impl Node {
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
         let loader = Loader::new(Parts {
             node: id,
-            opener: ModelOpener { engine, repository: models, library, sessions, trial, schema_trial, cache },
+            opener: ModelOpener {
+                engine,
+                repository: models,
+                library,
+                sessions,
+                trial,
+                schema_trial,
+                cache,
+                line: Arc::clone(texts.line()),
+            },
             loaded_models: Arc::clone(&loaded_models),
             watch: Arc::clone(&watch),
             cores: Arc::new(Cores::new(cores, texts.clone())),

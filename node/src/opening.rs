@@ -37,6 +37,7 @@ use lineside_node_runtime::{
         Backend, Options, Session, forget_cached, guarded,
         providers::{CPU, shares_cores},
     },
+    line::LineGate,
     measure::{self, Decision, Measurement},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
@@ -69,6 +70,7 @@ pub(crate) struct ModelOpener {
     pub(crate) schema_trial: Option<SchemaValidator>,
     /// Where findings, optimised models and compiled engines are kept.
     pub(crate) cache: Option<PathBuf>,
+    pub(crate) line: Arc<LineGate>,
 }
 
 impl ModelOpener {
@@ -87,6 +89,7 @@ impl ModelOpener {
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
             source.warn(files.unread());
             settings.check(None).map_err(|wrong| source.tell(&wrong))?;
+            self.give_way();
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             files.check_weights(&scanned.external)?;
@@ -130,7 +133,9 @@ impl ModelOpener {
         let graph =
             converted.as_ref().map(|converted| Files { model: converted.graph.clone(), ..files.clone() });
         let files = graph.as_ref().unwrap_or(files);
+        self.give_way();
         let tried = self.validated(files, &settings, scanned)?;
+        self.give_way();
         if let Some(folder) = folder_of(&files.model) {
             return self.open_language_model(&folder, settings, source, scanned, &tried.unwrap_or_default());
         }
@@ -216,6 +221,11 @@ impl ModelOpener {
         })
     }
 
+    /// Begins no step of a load while a part is inspected. A lower nice value would pass on to the model's threads.
+    fn give_way(&self) {
+        self.line.give_way(|_| false);
+    }
+
     /// The ONNX graph of a GGUF file.
     fn converted(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<ConvertedModel>, String> {
         if !is_gguf(&files.model) {
@@ -280,6 +290,7 @@ impl ModelOpener {
             return;
         }
         for session in sessions {
+            self.give_way();
             if let Ok(Ok(())) = guarded(|| measure::warm_up(session.as_mut(), &settings.warmup)) {
                 continue;
             }

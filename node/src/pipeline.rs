@@ -151,8 +151,12 @@ impl Session for PipelineSession {
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
         let outputs = wanted.iter().map(|index| self.signature().outputs[*index].name.clone());
         let params = bare_params(&self.name, outputs.collect());
-        let terms =
-            StepTerms { caller: Caller::default(), priority: 0, deadline: Instant::now() + CALL_TIME_MAX };
+        let terms = StepTerms {
+            caller: Caller::default(),
+            priority: 0,
+            is_line: false,
+            deadline: Instant::now() + CALL_TIME_MAX,
+        };
         let run = || {
             let input = PipelineInput { image: decode(&self.binding, inputs)?, inputs, params: &params };
             Execution::new(&self.binding, None, &self.queue, terms, &never()).run(&input)

@@ -17,6 +17,8 @@
 //!                      └─ otherwise ─▸ rejected
 //! ```
 //!
+//! An *inspection*, a call with line priority, passes these limits and is never shed.
+//!
 //! A rejection is immediate, so that another node can take the call. It carries the expected wait, which is estimated
 //! from the model's recent run times and batch sizes.
 //!
@@ -64,6 +66,9 @@ const EWMA_DIVISOR: u64 = 16;
 
 /// Maximum number of calls that one batch counts as in that EWMA, so that earlier runs keep half of the weight.
 const BATCH_WEIGHT_MAX: u64 = EWMA_DIVISOR / 2;
+
+/// Maximum number of queued inspections of one model. A station has one at a time, but a program may have any number.
+const LINE_QUEUED_MAX: usize = 64;
 
 /// Counts a node's queued and running calls, and admits or rejects new ones.
 #[derive(Debug)]
@@ -184,6 +189,7 @@ impl Queue {
                 admitted_at: now,
                 target_delay,
                 is_step: false,
+                is_line: false,
             }
         };
         // A call that finds an idle session does not wait, so no limit applies.
@@ -217,6 +223,19 @@ impl Queue {
         Ok(permit(State::Queued))
     }
 
+    /// Admits an inspection, whatever other calls wait.
+    pub(crate) fn admit_line(
+        self: &Arc<Self>,
+        model_queue: &Arc<ModelQueue>,
+        request: AdmissionRequest,
+        now: Instant,
+    ) -> Result<Permit, Rejection> {
+        if LINE_QUEUED_MAX <= model_queue.line_queued.load(Ordering::Acquire) {
+            return Err(Rejection::ModelFull { wait: model_queue.expected_wait(0) });
+        }
+        Ok(self.admit_step(model_queue, request, true, now))
+    }
+
     /// Admits a pipeline step regardless of all limits: the pipelines that fill the queue may be waiting for it.
     ///
     /// The number of such permits is bounded by the pipelines' workers times their steps.
@@ -224,14 +243,16 @@ impl Queue {
         self: &Arc<Self>,
         model_queue: &Arc<ModelQueue>,
         request: AdmissionRequest,
+        is_line: bool,
         now: Instant,
     ) -> Permit {
-        let (level, caller) = (model_queue.level(request.priority), request.caller);
+        let (level, caller) = (if is_line { 0 } else { model_queue.level(request.priority) }, request.caller);
         let state = if model_queue.try_reserve_session() {
             model_queue.reserved.fetch_add(1, Ordering::AcqRel);
             State::Reserved
         } else {
             model_queue.queued[level].fetch_add(1, Ordering::AcqRel);
+            model_queue.line_queued.fetch_add(usize::from(is_line), Ordering::AcqRel);
             self.callers.increment(caller);
             State::Queued
         };
@@ -246,6 +267,7 @@ impl Queue {
             admitted_at: now,
             target_delay,
             is_step: true,
+            is_line,
         }
     }
 

@@ -21,8 +21,8 @@ use lineside_node_tasks::Request;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
     ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Parameter, PayloadBuilder,
-    RunReport, StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models,
-    split_pieces,
+    RunReport, StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, line::LineParams,
+    method, shorten_models, split_pieces,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -145,6 +145,7 @@ struct CallTerms {
     deadline: Instant,
     queued_until: Option<Instant>,
     priority: u8,
+    is_line: bool,
 }
 
 impl NodeService {
@@ -244,7 +245,11 @@ impl NodeState {
         info
     }
 
-    pub(crate) fn infer(&self, call: Incoming) {
+    pub(crate) fn infer(&self, mut call: Incoming) {
+        // Any client can send the mark, also through a gateway of an earlier release.
+        if call.context.is_line() && !(call.peer.role.is_member() && LineParams::is_in(&call.params)) {
+            call.context.affinity = None;
+        }
         let params = match self.takes_work().and_then(|()| decode_part(&call.params)) {
             Ok(params) => params,
             Err(fault) => return self.refuse(call.reply, &fault),
@@ -309,7 +314,9 @@ impl NodeState {
             Ok(CallCheck::New(checked)) => checked,
             Err(fault) => return self.refuse(reply, &fault),
         };
-        let terms = CallTerms { caller, arrived, deadline, queued_until, priority: context.priority };
+        let is_line = context.is_line();
+        let terms =
+            CallTerms { caller, arrived, deadline, queued_until, priority: context.priority, is_line };
         let permit = match self.admit(model, terms) {
             Ok(permit) => permit,
             Err(fault) => {
@@ -321,7 +328,9 @@ impl NodeState {
         let CheckedCall { request, step, cache_key, pipeline, deadline } = checked;
         let late = Instant::from_std(meta.deadline);
         let job = QueuedRequest { request, step, cache_key, pipeline, arrived, deadline, reply, permit };
-        match model.push(WaitingRequest { job, meta }) {
+        let waiting = WaitingRequest { job, meta };
+        let pushed = if is_line { model.push_step(waiting) } else { model.push(waiting) };
+        match pushed {
             Ok(()) => self.watch.by(late),
             Err(job) => {
                 let text = format!("{} lost its sessions; see the node's log", model.id.name);
@@ -332,7 +341,7 @@ impl NodeState {
 
     fn admit(&self, model: &Model, terms: CallTerms) -> Result<Permit, Fault> {
         let now = Instant::now();
-        let CallTerms { caller, deadline, queued_until, priority, .. } = terms;
+        let CallTerms { caller, deadline, queued_until, priority, is_line, .. } = terms;
         let remaining = deadline.saturating_duration_since(now);
         if remaining.is_zero() {
             let text = "the request timed out before the node could accept it; nothing was run";
@@ -340,6 +349,10 @@ impl NodeState {
         }
         let queue_timeout = queued_until.map(|late| late.saturating_duration_since(now));
         let admission = AdmissionRequest { remaining, queue_timeout, priority, caller };
+        if is_line {
+            let permit = self.queue.admit_line(&model.queue, admission, now);
+            return permit.map_err(|rejection| busy(&model.id.name, rejection, admission));
+        }
         let admit = || self.queue.admit(&model.queue, admission, now);
         let permit = admit().or_else(|rejection| match self.clear_abandoned(now) {
             0 => Err(rejection),
@@ -513,13 +526,14 @@ fn queued_until(model: &Model, asked: Option<&Parameter>, arrived: Instant) -> O
 
 /// What of a call matters for its place among those that wait.
 fn meta(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestMeta {
-    let CallTerms { arrived, queued_until, priority, .. } = terms;
+    let CallTerms { arrived, queued_until, priority, is_line, .. } = terms;
     let batching = model.info.batching.as_ref().filter(|_| checked.step.is_none());
     let late = queued_until.map_or(checked.deadline, |late| late.min(checked.deadline));
     RequestMeta {
         rows: rows(&checked.request),
         shape: batching.and_then(|batching| shape(&checked.request, batching.max_size)),
         priority,
+        is_line,
         arrived: arrived.into_std(),
         deadline: late.into_std(),
         sequence: checked.step.as_ref().and_then(|step| step.id.clone()),

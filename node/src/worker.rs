@@ -25,7 +25,7 @@ use crate::{
     cache::ResponseCache,
     cancellation::{Canceller, Slot},
     elastic::{Instances, LockedSession},
-    queue::Permit,
+    queue::{ModelQueue, Permit},
     request::QueuedRequest,
     scheduler::Scheduler,
     sequence::Sequences,
@@ -56,6 +56,7 @@ pub(crate) struct Post {
     pub(crate) sequences: Option<Arc<Sequences>>,
     pub(crate) cache: Option<Arc<ResponseCache>>,
     pub(crate) counters: Arc<Counters>,
+    pub(crate) queue: Arc<ModelQueue>,
     pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) watch: Arc<Canceller>,
 }

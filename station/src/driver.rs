@@ -324,6 +324,12 @@ impl Driver {
             }
             (progress.state, progress.counts) = (self.machine.state(), signals.counts);
             progress.stands_by = !self.machine.is_active();
+            for (inspection, _) in &finished {
+                // Other errors end early, or wait for a camera that is down.
+                if inspection.result.error().is_none_or(|code| code == ErrorCode::Deadline) {
+                    progress.times.add(inspection.total, now);
+                }
+            }
             if let Some((inspection, _)) = finished.last() {
                 progress.last = Some(inspection.summary());
                 progress.last_prediction =

@@ -12,6 +12,7 @@
 mod cadence;
 mod config;
 mod driver;
+mod headroom;
 mod inspection;
 mod pair;
 mod plc;

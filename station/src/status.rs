@@ -12,6 +12,7 @@ use lineside_station_machine::{Counts, State};
 
 use crate::{
     Block, Inspection, PlcClientConfig, Protocol, S7Connection, StationConfig, Trace, TriggerConfig,
+    headroom::PartTimes,
 };
 
 /// How long a missed trigger stays among the problems.
@@ -50,6 +51,10 @@ pub struct Status {
     pub camera_triggers: bool,
     /// Longest time from a trigger to its result, in milliseconds.
     pub deadline_ms: u64,
+    /// The p99 of that time for its recent parts, in milliseconds. A late part counts with the deadline.
+    pub p99_ms: Option<f64>,
+    /// How many parts that is of.
+    pub p99_parts: usize,
     /// `idle`, `acquiring`, `inferring` or `stopped`.
     pub state: &'static str,
     /// Counts since its start.
@@ -140,6 +145,7 @@ pub(crate) struct Progress {
     pub(crate) last_damaged: Option<Instant>,
     /// Whether a camera that is not set to be per-part behaves so.
     pub(crate) looks_per_part: bool,
+    pub(crate) times: PartTimes,
     pub(crate) trace: Trace,
 }
 
@@ -178,6 +184,8 @@ impl Status {
         if let (Some(plc), TriggerConfig::PlcClient(client)) = (&plc, &config.trigger) {
             warnings.extend(plc.warnings(client));
         }
+        let headroom = progress.times.headroom(config.deadline, now);
+        warnings.extend(headroom.warning.map(str::to_owned));
         if !config.has_model() {
             warnings.push(
                 "it has no model, so it records images and passes no part: teach or choose one".to_owned(),
@@ -194,6 +202,8 @@ impl Status {
             takes_calls: !config.has_plc() && !config.camera_triggers(),
             camera_triggers: config.camera_triggers(),
             deadline_ms: config.deadline.as_millis() as u64,
+            p99_ms: headroom.p99.map(|p99| p99.as_micros() as f64 / 1000.0),
+            p99_parts: headroom.parts,
             state: progress.state.name(),
             counts: progress.counts,
             last: progress.last,
@@ -226,6 +236,7 @@ impl Progress {
             last_missed: None,
             last_damaged: None,
             looks_per_part: false,
+            times: PartTimes::default(),
             trace: Trace::default(),
         }
     }

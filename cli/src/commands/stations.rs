@@ -269,7 +269,19 @@ fn problems(list: &StationList) -> Vec<String> {
 }
 
 fn listing(list: &StationList, problems: &[String]) -> String {
-    let head = ["STATION", "MEMBER", "MODEL", "TRIGGER", "STATE", "OK", "NOK", "ERRORS", "MISSED", "LAST"];
+    let head = [
+        "STATION",
+        "MEMBER",
+        "MODEL",
+        "TRIGGER",
+        "STATE",
+        "OK",
+        "NOK",
+        "ERRORS",
+        "MISSED",
+        "LAST",
+        "P99/DEADLINE",
+    ];
     let mut table = Table::new(head).right([5, 6, 7, 8]);
     for station in list.stations.iter().cloned().map(Value::Object) {
         let state = station["state"].as_str().unwrap_or("not running").to_owned();
@@ -299,6 +311,10 @@ fn listing(list: &StationList, problems: &[String]) -> String {
         };
         let [ok, nok, errors, missed] =
             ["ok", "nok", "errors", "missed"].map(|key| cell(&station["counts"][key]));
+        let headroom = match station["p99_ms"].as_f64() {
+            Some(p99) => format!("{p99:.0}/{} ms", cell(&station["deadline_ms"])),
+            None => "-".to_owned(),
+        };
         table.row([
             name,
             member,
@@ -310,6 +326,7 @@ fn listing(list: &StationList, problems: &[String]) -> String {
             errors,
             missed,
             cell(&station["last"]["result"]),
+            headroom,
         ]);
     }
     let text = if list.stations.is_empty() {
@@ -404,6 +421,13 @@ mod tests {
         let list = serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap();
         let text = listing(&list, &[]);
         assert!(text.contains(" camera ") && !text.contains("call"), "{text}");
+    }
+
+    #[test]
+    fn the_p99_is_listed_against_the_deadline() {
+        let station = json!({"name": "press", "p99_ms": 131.7, "deadline_ms": 500});
+        let list = serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap();
+        assert!(listing(&list, &[]).contains(" 132/500 ms"));
     }
 
     #[test]

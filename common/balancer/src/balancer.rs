@@ -119,6 +119,8 @@ enum Selection<'a> {
         /// The node in this process, if it could run the call at once.
         idle_local: Option<NodeId>,
     },
+    /// By least load, for a call with line priority.
+    ForLine { idle_local: Option<NodeId> },
     /// By rendezvous hashing of this session name.
     BySession(&'a str),
 }
@@ -235,6 +237,19 @@ impl Balancer {
         self.lease_among(&entries, wanted, tried, selection, now)
     }
 
+    /// Leases the least loaded peer for a call with line priority, whatever the policy.
+    ///
+    /// A full peer stays eligible, since such a call passes its limits. The call is never picked as a probe.
+    pub(crate) fn lease_for_line(
+        &self,
+        idle_local: Option<NodeId>,
+        wanted: Wanted<'_>,
+        tried: &[NodeId],
+        now: Instant,
+    ) -> Result<Lease, NoLease> {
+        self.lease_among(&self.entries.load(), wanted, tried, Selection::ForLine { idle_local }, now)
+    }
+
     /// Leases the owner of `session` among the peers that offer `wanted` and are not in `tried`.
     ///
     /// All balancers with the same candidates pick the same peer, regardless of load. A peer that is down, or ejected
@@ -336,7 +351,7 @@ impl Balancer {
         loop {
             let Some(choice) = self.choose(entries, wanted, tried, selection, now) else {
                 let excluded = match selection {
-                    Selection::ByPolicy { .. } => None,
+                    Selection::ByPolicy { .. } | Selection::ForLine { .. } => None,
                     Selection::BySession(_) => affinity::excluded(entries, wanted, tried, now),
                 };
                 return Err(excluded.map_or_else(
@@ -366,12 +381,15 @@ impl Balancer {
             Selection::ByPolicy { skip_full, heard_since, affinity, idle_local } => {
                 (skip_full, heard_since, affinity, idle_local)
             }
+            Selection::ForLine { idle_local } => (false, 0, None, idle_local),
             Selection::BySession(session) => {
                 let (entry, on_probation) = affinity::choose(entries, session, wanted, tried, now)?;
                 return Some(Choice { entry, on_probation, in_panic: false, pass: 0, time_step: 0 });
             }
         };
         let Balancing { policy, slow_start, .. } = self.settings();
+        let is_line = matches!(selection, Selection::ForLine { .. });
+        let policy = if is_line { Policy::LeastLoad } else { policy };
         let algorithm = Algorithm::of(policy, affinity, idle_local, || self.next_random());
         let skip = |entry: &Entry| {
             tried.contains(&entry.candidate.node)
@@ -379,7 +397,7 @@ impl Balancer {
                 || entry.peer.heard_at() < heard_since
         };
         // A call that was already attempted is not risked as a probe.
-        let may_probe = tried.is_empty() && affinity.is_none();
+        let may_probe = tried.is_empty() && affinity.is_none() && !is_line;
         choose::choose(
             entries,
             algorithm,
@@ -408,7 +426,7 @@ impl Balancer {
         let address = candidate.address;
         let peer = Arc::clone(peer);
         let is_gateway = matches!(candidate.serves, Serves::Anything);
-        Lease { node, address, leased_at: now, peer, is_gateway, latency }
+        Lease { node, address, leased_at: now, peer, is_gateway, has_yielded: false, latency }
     }
 
     /// Releases a lease and records the outcome of its attempt.
@@ -416,13 +434,13 @@ impl Balancer {
         let now = self.timestamp(now);
         let peer = Arc::clone(&lease.peer);
         let leased_at = lease.leased_at;
-        let latency = lease.latency.take();
+        let (latency, has_yielded) = (lease.latency.take(), lease.has_yielded);
         // Release first, because the load that the peer reported no longer includes this call.
         drop(lease);
         let had_service_time = peer.call_us() != 0;
         match outcome {
             Outcome::Answered { load, took } => {
-                let relative_latency = latency.and_then(|latency| latency.add(took));
+                let relative_latency = latency.and_then(|latency| latency.add(took)).filter(|_| !has_yielded);
                 peer.on_success(Sample { load, took, relative_latency }, leased_at, now);
             }
             Outcome::Heard => peer.on_response(now),

@@ -190,13 +190,17 @@ impl<T: Transport> Pool<T> {
         if let Some(session) = &call.context.session {
             return self.balancer.lease_of_session(session, wanted, history.tried(), now);
         }
-        if history.saw_busy() && !may_reuse_peer {
-            return self.balancer.lease_not_full(wanted, history.tried(), now);
-        }
-        let affinity = call.context.affinity.as_deref();
         let is_idle = |own: &&Arc<dyn OwnNode>| own.is_idle(&call.params.model, call.params.version);
         let idle_local = || self.own_node.as_ref().filter(is_idle).map(|own| own.node());
-        match self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), now) {
+        let leased = if call.context.is_line() {
+            self.balancer.lease_for_line(idle_local(), wanted, history.tried(), now)
+        } else if history.saw_busy() && !may_reuse_peer {
+            self.balancer.lease_not_full(wanted, history.tried(), now)
+        } else {
+            let affinity = call.context.affinity.as_deref();
+            self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), now)
+        };
+        match leased {
             Err(NoLease::Exhausted) if may_reuse_peer => self.balancer.lease(wanted, &[], now),
             result => result,
         }

@@ -28,6 +28,7 @@ mod ids;
 pub mod image_check;
 mod jobs;
 mod keys;
+pub mod line;
 mod lists;
 mod message;
 pub mod method;

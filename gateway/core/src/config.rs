@@ -150,6 +150,8 @@ pub struct GatewayConfig {
     pub stall_after: Duration,
     /// Models whose slowest calls are tried on a second node, too.
     pub hedge: Vec<String>,
+    /// Models whose requests have line priority, like the inspections of a station.
+    pub line_models: Vec<String>,
     /// Failed calls in a row that eject a node.
     pub eject_failures: NonZeroU8,
     /// Share of good answers below which a node is ejected, in percent; 0 never.
@@ -232,6 +234,7 @@ impl Default for GatewayConfig {
             balancing: Policy::LeastLoad,
             stall_after: Duration::from_millis(250),
             hedge: Vec::new(),
+            line_models: Vec::new(),
             eject_failures: NonZeroU8::new(3).expect("3 is not 0"),
             eject_success_percent: 80,
             eject_latency_times: 3,

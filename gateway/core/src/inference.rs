@@ -81,6 +81,8 @@ pub struct Envelope {
     pub part: Option<String>,
     /// Whether a station asks.
     pub is_station: bool,
+    /// Whether a part waits for the result, which gives the call line priority.
+    pub is_line: bool,
 }
 
 impl Envelope {
@@ -100,6 +102,7 @@ impl Envelope {
             escalation: None,
             part: None,
             is_station: false,
+            is_line: false,
         }
     }
 
@@ -186,7 +189,7 @@ impl<'a> Inference<'a> {
         let model = request.params.model.as_str();
         self.authorize(Some(model))?;
         self.charge(model, 1)?;
-        let _permit = self.permit()?;
+        let _permit = self.permit_for(model)?;
         let mut call = self.cluster_call(request);
         self.call(&mut call).await
     }
@@ -214,8 +217,10 @@ impl<'a> Inference<'a> {
     /// Takes the context out of the envelope. `affinity` is the body's.
     fn context(&mut self, affinity: Option<String>) -> CallContext {
         let mut context = std::mem::take(&mut self.envelope.context);
-        // Passed on, this one would lead the call from the node back to a gateway.
-        let affinity = affinity.or(context.affinity).filter(|key| key != CallContext::VIA_GATEWAY);
+        // Passed on, one would lead the call from the node back to a gateway, and the other give it line priority.
+        let affinity = affinity
+            .or(context.affinity)
+            .filter(|key| key != CallContext::VIA_GATEWAY && key != CallContext::LINE);
         context.affinity = self.gateway.shared.auth.affinity(self.caller, affinity);
         context
     }
@@ -224,10 +229,24 @@ impl<'a> Inference<'a> {
         permit(self.shared(), self.caller, self.envelope.has_permit)
     }
 
+    /// The same for a request that may have line priority.
+    fn permit_for(&self, model: &str) -> Result<Option<Permit>, Fault> {
+        let enter = || self.shared().capacity.enter_for(self.caller.charged, || self.live(model));
+        (!self.envelope.has_permit).then(enter).transpose()
+    }
+
+    /// `None` for a job, which no part waits for.
+    fn live<'m>(&self, model: &'m str) -> Option<&'m str> {
+        self.envelope.job_timeout.is_none().then_some(model)
+    }
+
     /// Combines a request with its envelope.
     fn cluster_call(&mut self, request: TensorRequest) -> InferCall {
         let TensorRequest { params, payload, timeout, priority, session, affinity } = request;
         let mut context = self.context(affinity);
+        if self.envelope.is_line || self.shared().capacity.is_line(self.live(params.model.as_str())) {
+            context.affinity = Some(CallContext::LINE.to_owned());
+        }
         if priority != 0 {
             context.priority = priority;
         }

@@ -136,7 +136,7 @@ impl<'a> RequestContext<'a> {
     /// Like [`Self::body`], for a route that may send the body as one element.
     pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
         let packed = compression::of_request(&self.head.headers)?;
-        self.gateway.shared.capacity.has_room(self.caller.charged)?;
+        self.gateway.shared.capacity.has_room_for(self.caller.charged, || self.live_model())?;
         let config = self.gateway.shared.config();
         let limits = BodyLimits {
             bytes_max: config.body_bytes_max,
@@ -179,7 +179,12 @@ impl<'a> RequestContext<'a> {
     /// # Errors
     /// There is none.
     pub fn enter(&self) -> Result<Permit, Fault> {
-        self.gateway.shared.capacity.enter(self.caller.charged)
+        self.gateway.shared.capacity.enter_for(self.caller.charged, || self.live_model())
+    }
+
+    /// The model that the path names, unless the request is a job.
+    fn live_model(&self) -> Option<&str> {
+        self.state.model.get().filter(|_| self.job_timeout.is_none()).map(String::as_str)
     }
 
     /// Whether the caller may do this.

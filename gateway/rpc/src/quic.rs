@@ -84,24 +84,26 @@ impl GatewayRpc {
     /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
     ///
     /// Neither rate limits nor `in_flight_max` apply: a station has one inference at a time, and clients must not starve it.
+    /// Without a `station`, the image is that of a record whose heat map somebody opens, and has no line priority.
     ///
     /// # Errors
     /// The model takes no images, or the call fails.
     pub async fn inspect(
         &self,
-        station: &str,
+        station: Option<&str>,
         (model, version): (&str, Option<u64>),
         image: Bytes,
         parameters: lineside_wire::Parameters,
         deadline: Instant,
     ) -> Result<(ModelVersion, Prediction), Fault> {
         let (shard, now) = (&self.shard, Instant::now());
-        let id = format!("{station}/{}", new_request_id().to_str().unwrap_or_default());
+        let (is_line, name) = (station.is_some(), station.unwrap_or("heatmap"));
+        let id = format!("{name}/{}", new_request_id().to_str().unwrap_or_default());
         let mut logged = LoggedRequest::new(id.clone(), endpoints::STATION, now);
         logged.is_for(model);
         let caller = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
         let timeout = deadline.saturating_duration_since(now);
-        let envelope = Envelope { has_permit: true, ..Envelope::new(now, Some(timeout)) };
+        let envelope = Envelope { has_permit: true, is_line, ..Envelope::new(now, Some(timeout)) };
         let (inference, version) =
             (Inference::new(&shard.gateway, &caller, envelope), version.map(|version| version.to_string()));
         match predict::of_image(inference, &id, (model, version.as_deref()), image, parameters).await {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 23] = [
+const PUBLIC_FIELDS: [&str; 25] = [
     "name",
     "member",
     "model",
@@ -37,6 +37,8 @@ const PUBLIC_FIELDS: [&str; 23] = [
     "takes_calls",
     "camera_triggers",
     "deadline_ms",
+    "p99_ms",
+    "p99_parts",
     "state",
     "counts",
     "last",

@@ -34,6 +34,7 @@ mod page;
 mod pages;
 mod permissions;
 mod predict;
+mod priority;
 mod proxies;
 mod push;
 mod quic;

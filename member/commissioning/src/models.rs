@@ -90,7 +90,7 @@ impl Commissioner {
             let (model, deadline) =
                 ((record.model.as_str(), Some(version)), Instant::now() + HEATMAP_TIMEOUT);
             let (_, prediction) =
-                Box::pin(gateway.inspect("heatmap", model, image, with_heatmap(), deadline)).await?;
+                Box::pin(gateway.inspect(None, model, image, with_heatmap(), deadline)).await?;
             serde_json::from_slice(&prediction.json).unwrap_or_default()
         } else {
             let _turn =

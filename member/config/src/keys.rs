@@ -404,6 +404,10 @@ networks."
         if |models: &Vec<String>| is_models(models);
     "Models whose slowest requests, at most 5 %, also go to a second node. The slower attempt is
 cancelled. Sequences are never hedged."
+    gateway.line_models: live "a list of at most 64 models, for example [\"surface-defects\"]",
+        if |models: &Vec<String>| is_models(models);
+    "Models whose requests come before all other work, like a station's inspections. See
+docs/operations/line-priority.md."
     gateway.eject_failures: live "a whole number from 1 to 100", if |n| n.get() <= 100;
     "Consecutive failures before a node is ejected. See docs/operations/load-balancing.md#ejection."
     gateway.eject_success_percent: live "a whole number from 0 to 99; 0 disables it", if |percent| *percent <= 99;

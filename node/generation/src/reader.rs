@@ -135,6 +135,7 @@ impl Reader {
                     outcome,
                     keep_alive,
                     displaced,
+                    line: Arc::clone(load.line()),
                 };
                 if let Err(refused) = self.orders.send(Order { wish, answer }) {
                     drop(refused.into_inner().answer.outcome.send(Err(gone())));

@@ -1,12 +1,20 @@
 //! The number of generations that run on a node: its load, and what draining waits for.
 
+use std::sync::Arc;
+
+use lineside_node_runtime::line::LineGate;
 use tokio::sync::watch;
 
 /// Counts running generations; a long one also counts for the slots that it displaces.
 #[derive(Clone, Debug, Default)]
-pub struct RunningGenerations(watch::Sender<u32>);
+pub struct RunningGenerations(watch::Sender<u32>, Arc<LineGate>);
 
 impl RunningGenerations {
+    /// The gate at which they, and all other work of their node, give way to inspections.
+    pub fn line(&self) -> &Arc<LineGate> {
+        &self.1
+    }
+
     pub fn count(&self) -> u32 {
         *self.0.borrow()
     }

@@ -30,6 +30,9 @@ const CHUNK_FIRST: usize = 32;
 /// Tokens of a chunk while nobody answers. More are not faster, and each has logits for the whole vocabulary.
 const CHUNK_MAX: usize = 128;
 
+/// While a line runs, a chunk is this fraction of one beside answers: a part shares the cores with it until it ends.
+const LINE_CHUNK_DIVISOR: usize = 4;
+
 /// Fewest tokens that are read in one run. ONNX Runtime attends to a single one by other code, which rounds otherwise: an answer
 /// would depend on how its prompt was cut, and so on the other callers.
 const READ_MIN: usize = 2;
@@ -100,6 +103,8 @@ pub(crate) struct Schedule {
     answering: usize,
     /// Tokens of a chunk beside answers.
     chunk: usize,
+    /// Whether an inspection may begin during a chunk.
+    expects_part: bool,
     /// Slots that were taken so far.
     seats: u64,
     /// Chunks so far.
@@ -161,6 +166,7 @@ impl Schedule {
             slots,
             answering: 0,
             chunk: CHUNK_FIRST,
+            expects_part: false,
             seats: 0,
             chunks: 0,
         }
@@ -218,6 +224,10 @@ impl Schedule {
         Resize { layout, kept }
     }
 
+    pub(crate) const fn expect_part(&mut self, is_expected: bool) {
+        self.expects_part = is_expected;
+    }
+
     /// The part of a prompt that is read now, if there is one to be read.
     pub(crate) fn next_chunk(&mut self) -> Option<Chunk> {
         while self.seat() {}
@@ -230,7 +240,11 @@ impl Schedule {
             reading.min_by_key(|(_, slot)| (slot.tokens.len() - slot.held, slot.taken))
         };
         let (at, slot) = slot?;
-        let size = if self.answering > 0 { self.chunk } else { CHUNK_MAX };
+        let size = match self.answering {
+            _ if self.expects_part => (self.chunk / LINE_CHUNK_DIVISOR).max(CHUNK_MIN),
+            0 => CHUNK_MAX,
+            _ => self.chunk,
+        };
         let all = slot.tokens.len();
         let end = if all <= slot.held + size { all } else { (slot.held + size).min(all - READ_MIN) };
         Some(Chunk {

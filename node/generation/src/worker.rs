@@ -10,7 +10,10 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
-use lineside_node_runtime::backend::{Decoder, Logits, RunError, guarded};
+use lineside_node_runtime::{
+    backend::{Decoder, Logits, RunError, guarded},
+    line::LineGate,
+};
 use lineside_wire::{Fault, FaultCode};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
@@ -59,6 +62,8 @@ pub(super) struct Answer {
     pub(super) keep_alive: Arc<Notify>,
     /// The slots that there is no room for beside its reservation, in the node's load.
     pub(super) displaced: SlotPermit,
+    /// Of the node, and so the same for all requests.
+    pub(super) line: Arc<LineGate>,
 }
 
 pub(super) struct Worker {
@@ -84,7 +89,9 @@ impl Worker {
         let mut keep_alive_at = Instant::now();
         while self.take_orders() {
             self.drop_abandoned();
+            self.give_way();
             self.prefill();
+            self.give_way();
             self.step();
             // Before new requests take the room.
             self.grow();
@@ -148,6 +155,14 @@ impl Worker {
             self.answers.remove(&id);
             let swap = self.schedule.end(id);
             self.swap(swap);
+        }
+    }
+
+    /// Pauses while a part is inspected, on however few cores: the decoder computes on all.
+    fn give_way(&mut self) {
+        if let Some(Answer { line, .. }) = self.answers.values().next() {
+            line.give_way(|_| false);
+            self.schedule.expect_part(line.expects_part());
         }
     }
 

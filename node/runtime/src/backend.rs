@@ -194,6 +194,11 @@ pub trait Session: Send {
     fn is_on_cpu(&self) -> bool {
         false
     }
+
+    /// Whether an inspection may begin during a run, and share the cores until that ends. Runs should then be short.
+    fn expects_part(&self) -> bool {
+        false
+    }
 }
 
 /// Stops a run.

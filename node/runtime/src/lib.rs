@@ -16,6 +16,7 @@
 
 pub mod backend;
 pub mod library;
+pub mod line;
 pub mod measure;
 pub mod memory;
 pub mod subprocess;

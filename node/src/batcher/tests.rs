@@ -20,13 +20,22 @@ struct Part {
     rows: u64,
     shape: Option<u64>,
     priority: u8,
+    is_line: bool,
     /// Milliseconds after it comes.
     within: u64,
     sequence: Option<&'static str>,
 }
 
 fn part(name: &str) -> Part {
-    Part { name: name.to_owned(), rows: 1, shape: Some(7), priority: 0, within: 60_000, sequence: None }
+    Part {
+        name: name.to_owned(),
+        rows: 1,
+        shape: Some(7),
+        priority: 0,
+        is_line: false,
+        within: 60_000,
+        sequence: None,
+    }
 }
 
 impl Part {
@@ -44,6 +53,10 @@ impl Part {
 
     fn priority(self, priority: u8) -> Self {
         Self { priority, ..self }
+    }
+
+    fn line(self) -> Self {
+        Self { is_line: true, ..self }
     }
 
     fn within(self, ms: u64) -> Self {
@@ -74,6 +87,7 @@ impl Hall {
             rows: part.rows,
             shape: part.shape.map(|shape| [shape].into()),
             priority: part.priority,
+            is_line: part.is_line,
             arrived: self.now,
             deadline: self.now + ms(part.within),
             sequence: part.sequence.map(Into::into),
@@ -115,6 +129,44 @@ fn what_came_while_the_session_was_busy_runs_together() {
     assert_eq!(hall.waits_until(), None);
     hall.come("a b c d e");
     assert_eq!((hall.run(), hall.run(), hall.run()), ("a b c d".into(), "e".into(), String::new()));
+}
+
+#[test]
+fn an_inspection_runs_first_and_alone_without_a_batch_delay() {
+    let mut hall =
+        Hall::with(BatchRules { max_size: 4, max_delay: ms(50), levels: 3, ..BatchRules::default() });
+    hall.comes(part("urgent").priority(1).within(200));
+    hall.comes(part("part").priority(3).line());
+    assert_eq!((hall.run(), hall.waits_until()), ("part".into(), Some(50)));
+}
+
+#[test]
+fn no_inspection_waits_for_the_batch_delay_of_another_request() {
+    let mut hall = Hall::with(BatchRules { max_size: 4, max_delay: ms(50), ..BatchRules::default() });
+    hall.come("other");
+    for _ in 0..2 * LINE_RUNS_MAX {
+        hall.comes(part("part").line());
+        assert_eq!(hall.run(), "part");
+    }
+}
+
+#[test]
+fn the_turn_of_the_oldest_request_delays_no_inspection() {
+    let mut hall = Hall::joining(1);
+    for _ in 0..2 * OLDEST_EVERY {
+        hall.come("other other");
+        hall.comes(part("part").line());
+        assert_eq!((hall.run(), hall.run()), ("part".into(), "other".into()));
+    }
+}
+
+#[test]
+fn inspections_without_a_gap_leave_every_sixteenth_run_to_other_requests() {
+    let mut hall = Hall::joining(1);
+    hall.come("a b");
+    (0..40).for_each(|_| hall.comes(part("part").line()));
+    let others: Vec<_> = (1..=42).map(|at| (at, hall.run())).filter(|(_, name)| name != "part").collect();
+    assert_eq!(others, [(16, "a".to_owned()), (32, "b".to_owned())]);
 }
 
 #[test]
@@ -478,7 +530,7 @@ proptest! {
             match event {
                 Event::Comes { rows, shape, priority, within, sequence } => {
                     let meta = RequestMeta {
-                        rows, shape: shape.map(|shape| [shape].into()), priority, arrived: now,
+                        rows, shape: shape.map(|shape| [shape].into()), priority, is_line: false, arrived: now,
                         deadline: now + ms(within), sequence: sequence.map(|name| name.to_string().into()),
                     };
                     book.waiting.insert(number, meta.clone());
@@ -538,7 +590,8 @@ proptest! {
         let now = tokio::time::Instant::now().into_std();
         let push = |batcher: &mut Batcher<u32>, job, (rows, shape, priority, within): (u64, u64, u8, u64)| {
             let meta = RequestMeta {
-                rows, shape: Some([shape].into()), priority, arrived: now, deadline: now + ms(within), sequence: None,
+                rows, shape: Some([shape].into()), priority, is_line: false, arrived: now, deadline: now + ms(within),
+                sequence: None,
             };
             batcher.push(WaitingRequest { job, meta });
         };

@@ -3,16 +3,20 @@
 use std::{
     num::NonZeroUsize,
     sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
 };
 
 use lineside_node_generation::RunningGenerations;
+use lineside_node_runtime::line::LineGate;
 
-/// The cores of a node. A request's own run never waits for one: only help is limited to those that are idle.
+/// The cores of a node. A request's own run waits only for an inspection, and help is limited to those that are idle.
 #[derive(Debug)]
 pub(crate) struct Cores {
     total: usize,
     busy: AtomicUsize,
     generations: RunningGenerations,
+    /// The same cores as inspections count them: as if there were no other work, which gives way.
+    of_line: Option<Box<Self>>,
 }
 
 /// Counts as busy until it is dropped.
@@ -24,7 +28,25 @@ pub(super) struct CorePermit<'a> {
 
 impl Cores {
     pub(crate) fn new(total: NonZeroUsize, generations: RunningGenerations) -> Self {
-        Self { total: total.get(), busy: AtomicUsize::new(0), generations }
+        let new = |generations, of_line| Self {
+            total: total.get(),
+            busy: AtomicUsize::new(0),
+            generations,
+            of_line,
+        };
+        new(generations, Some(Box::new(new(RunningGenerations::default(), None))))
+    }
+
+    pub(super) const fn total(&self) -> usize {
+        self.total
+    }
+
+    pub(super) fn of_line(&self) -> &Self {
+        self.of_line.as_deref().unwrap_or(self)
+    }
+
+    pub(crate) fn line(&self) -> &LineGate {
+        self.generations.line()
     }
 
     /// Takes cores for a request's own run, whether they are idle or not.
@@ -45,11 +67,7 @@ impl Cores {
 
     pub(super) fn idle(&self) -> usize {
         // A language model computes on all cores.
-        if self.generations.count() > 0 {
-            0
-        } else {
-            self.total.saturating_sub(self.busy.load(Ordering::Acquire))
-        }
+        if self.generations.count() > 0 { 0 } else { self.total.saturating_sub(self.taken()) }
     }
 
     /// Whether a caller that holds one core is alone on the node.
@@ -59,21 +77,50 @@ impl Cores {
 
     /// Whether a request has come that needs a borrowed core.
     pub(super) fn is_overbooked(&self) -> bool {
-        self.total < self.busy.load(Ordering::Acquire) || self.generations.count() > 0
+        self.total < self.taken() || self.generations.count() > 0
+    }
+
+    fn taken(&self) -> usize {
+        self.busy.load(Ordering::Acquire) + self.line().reserved()
     }
 
     fn borrow(&self, count: usize) -> Option<CorePermit<'_>> {
-        if self.idle() < count {
+        if self.idle() < count || !self.try_take(count, self.line().reserved()) {
             return None;
         }
-        let more = |busy| (busy + count <= self.total).then_some(busy + count);
-        self.busy.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok()?;
         Some(CorePermit { cores: self, count })
+    }
+
+    fn try_take(&self, count: usize, reserved: usize) -> bool {
+        let more = |busy: usize| (busy + count + reserved <= self.total).then_some(busy + count);
+        self.busy.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_ok()
+    }
+}
+
+impl CorePermit<'_> {
+    /// Pauses while inspections need these cores, unless `is_awaited`. Returns the pause.
+    pub(super) fn give_way(&self, is_awaited: impl Fn() -> bool) -> Duration {
+        let (cores, count) = (self.cores, self.count);
+        cores.busy.fetch_sub(count, Ordering::AcqRel);
+        let mut has_cores = false;
+        let pause = cores.line().give_way(|reserved| {
+            has_cores = cores.try_take(count, reserved);
+            has_cores || is_awaited()
+        });
+        if !has_cores {
+            cores.busy.fetch_add(count, Ordering::AcqRel);
+        }
+        pause
     }
 }
 
 impl Drop for CorePermit<'_> {
     fn drop(&mut self) {
         self.cores.busy.fetch_sub(self.count, Ordering::AcqRel);
+        let line = self.cores.line();
+        if line.reserved() > 0 {
+            // Paused work may fit beside the inspection now.
+            line.wake();
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use lineside_node_runtime::{backend::Session, measure::RunTime};
+use lineside_node_runtime::{backend::Session, line::LineGate, measure::RunTime};
 
 use super::{Cores, run_times::RunTimes, split::Splitting};
 use crate::statistics::Counters;
@@ -80,6 +80,15 @@ impl Instances {
     /// The session of the worker with this number.
     pub(crate) fn of_worker(&self, number: usize) -> &Instance {
         &self.own[number]
+    }
+
+    pub(crate) fn line(&self) -> &LineGate {
+        self.cores.line()
+    }
+
+    /// The cores that an inspection with this version keeps from other work.
+    pub(crate) fn line_cores(&self) -> usize {
+        if self.wide.is_some() { self.cores.total() } else { self.threads }
     }
 
     /// Counts a core as busy during work that needs no session.

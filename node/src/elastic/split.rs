@@ -67,7 +67,9 @@ struct Parts<'a> {
 impl Parts<'_> {
     fn run_while(&self, session: &mut dyn Session, goes_on: impl Fn() -> bool) -> Vec<PartResult> {
         let mut results = Vec::new();
-        while goes_on()
+        // `goes_on` may pause, which would hold back a result that is complete.
+        while self.next.load(Ordering::Acquire) < self.order.len()
+            && goes_on()
             && let Some(&index) = self.order.get(self.next.fetch_add(1, Ordering::AcqRel))
         {
             let (outputs, run) = timed(session, &self.inputs[index], self.wanted);
@@ -88,27 +90,30 @@ impl ElasticSession<'_> {
         inputs: &[Vec<Tensor>],
         wanted: &[usize],
     ) -> Result<(Vec<Vec<Tensor>>, Duration), RunError> {
-        let (instances, slot) = (self.instances, self.slot);
+        let (instances, slot, cores) = (self.instances, self.slot, self.own_core.cores);
         let mut order: Vec<usize> = (0..inputs.len()).collect();
         order.sort_by_key(|index| Reverse(input_bytes(&inputs[*index])));
         let parts = &Parts { inputs, wanted, order, next: AtomicUsize::new(0) };
         let help = || {
-            let _core = instances.cores.borrow_one()?;
+            let _core = cores.borrow_one()?;
             let (instance, mut lent) = instances.own.iter().find_map(|one| Some((one, one.borrow()?)))?;
-            let goes_on = || !instance.is_claimed() && !instances.cores.is_overbooked();
+            let goes_on = || !instance.is_claimed() && !cores.is_overbooked();
             let results = slot
                 .stopping_also(&lent.session.stopper(), || parts.run_while(lent.session.as_mut(), goes_on));
             lent.count_memory();
             results
         };
-        let helpers = instances.cores.idle().min(inputs.len().min(instances.own.len()).saturating_sub(1));
+        let helpers = cores.idle().min(inputs.len().min(instances.own.len()).saturating_sub(1));
         let begun = tokio::time::Instant::now();
         let mut results = thread::scope(|scope| {
             let builder = || thread::Builder::new().name("lineside-part".to_owned()).stack_size(STACK_BYTES);
             // A thread that does not start leaves its parts to the others.
             let helpers: Vec<_> =
                 (0..helpers).filter_map(|_| builder().spawn_scoped(scope, help).ok()).collect();
-            let mut results = parts.run_while(self.own, || true);
+            let mut results = parts.run_while(self.own, || {
+                self.own_core.give_way();
+                true
+            });
             for helper in helpers {
                 results.extend(
                     helper

@@ -153,7 +153,7 @@ impl<'a> Execution<'a> {
                 Err(fault) if is_abandoned(&fault) => rollout.step_lost(side),
                 Err(fault) => rollout.step_failed(&fault),
             });
-            self.queue.submit(&step.model, request, self.terms, reply);
+            self.queue.submit(&step.model, request, StepTerms { is_line: false, ..self.terms }, reply);
         }
     }
 

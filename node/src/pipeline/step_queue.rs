@@ -28,6 +28,7 @@ pub(crate) struct StepQueue {
 pub(crate) struct StepTerms {
     pub(crate) caller: Caller,
     pub(crate) priority: u8,
+    pub(crate) is_line: bool,
     pub(crate) deadline: Instant,
 }
 
@@ -51,15 +52,16 @@ pub(crate) struct StepReply {
 impl StepQueue {
     /// Queues a step. Only its deadline limits the wait: the pipeline's request was admitted for all its steps.
     pub(super) fn submit(&self, model: &Model, request: Request, terms: StepTerms, reply: StepReply) {
-        let StepTerms { caller, priority, deadline } = terms;
+        let StepTerms { caller, priority, is_line, deadline } = terms;
         let arrived = Instant::now();
         let remaining = deadline.saturating_duration_since(arrived);
         let admission = AdmissionRequest { remaining, queue_timeout: None, priority, caller };
-        let permit = self.queue.admit_step(&model.queue, admission, arrived);
+        let permit = self.queue.admit_step(&model.queue, admission, is_line, arrived);
         let meta = RequestMeta {
             rows: rows(&request),
             shape: model.info.batching.as_ref().and_then(|batching| shape(&request, batching.max_size)),
             priority,
+            is_line,
             arrived: arrived.into_std(),
             deadline: deadline.into_std(),
             sequence: None,

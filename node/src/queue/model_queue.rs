@@ -22,6 +22,8 @@ pub(crate) struct ModelQueue {
     rules: BatchRules,
     /// Queued calls by priority level, highest priority first.
     pub(super) queued: Box<[AtomicUsize]>,
+    /// The inspections among them.
+    pub(super) line_queued: AtomicUsize,
     /// Calls that hold or have reserved a session. The excess over `sessions` is the number of overtaken reservations.
     pub(super) sessions_held: AtomicUsize,
     /// Calls that have reserved a session but not started. New calls can still join their batch.
@@ -40,6 +42,7 @@ impl ModelQueue {
             sessions,
             max,
             queued: (0..levels).map(|_| AtomicUsize::new(0)).collect(),
+            line_queued: AtomicUsize::new(0),
             sessions_held: AtomicUsize::new(0),
             reserved: AtomicUsize::new(0),
             run_us: AtomicU64::new(0),
@@ -102,6 +105,11 @@ impl ModelQueue {
     /// Returns whether a new call would get a session immediately.
     pub(crate) fn has_idle_session(&self) -> bool {
         self.queued_total() == 0 && self.sessions_held.load(Ordering::Acquire) < self.sessions
+    }
+
+    /// Returns whether an inspection waits for a session.
+    pub(crate) fn has_line_queued(&self) -> bool {
+        self.line_queued.load(Ordering::Acquire) > 0
     }
 
     pub(super) fn queued_total(&self) -> usize {

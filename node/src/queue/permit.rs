@@ -43,14 +43,20 @@ pub(crate) struct Permit {
     pub(super) admitted_at: Instant,
     /// The longest queue delay that the adaptive limit accepts for this call.
     pub(super) target_delay: Duration,
-    /// Whether the call is a pipeline step. Steps are never shed.
+    /// Whether the call is a pipeline step or an inspection, which are never shed.
     pub(super) is_step: bool,
+    /// Whether the call has line priority.
+    pub(super) is_line: bool,
 }
 
 impl Permit {
     /// Returns the priority level, 0 the highest.
     pub(crate) const fn level(&self) -> usize {
         self.level
+    }
+
+    pub(crate) const fn is_line(&self) -> bool {
+        self.is_line
     }
 
     pub(crate) const fn caller(&self) -> Caller {
@@ -161,6 +167,9 @@ impl Permit {
             State::Queued => {
                 self.model_queue.queued[self.level].fetch_sub(1, Ordering::AcqRel);
                 self.queue.callers.decrement(self.caller);
+                if self.is_line {
+                    self.model_queue.line_queued.fetch_sub(1, Ordering::AcqRel);
+                }
             }
             State::Reserved => _ = self.model_queue.reserved.fetch_sub(1, Ordering::AcqRel),
             State::Running { .. } | State::AwaitingSteps | State::Responding => {}

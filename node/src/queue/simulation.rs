@@ -198,6 +198,7 @@ impl World {
             rows: 1,
             shape: None,
             priority: 0,
+            is_line: false,
             arrived: now.into_std(),
             deadline: request.deadline.into_std(),
             sequence: None,

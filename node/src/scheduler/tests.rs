@@ -15,6 +15,7 @@ fn waiting(job: u32, sequence: Option<&str>) -> WaitingRequest<u32> {
         rows: 1,
         shape: Some([7].into()),
         priority: 0,
+        is_line: false,
         arrived,
         deadline: arrived + 10 * PATIENCE,
         sequence: sequence.map(Into::into),

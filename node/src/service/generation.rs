@@ -14,8 +14,9 @@ use lineside_node_repository::digest::Sha256;
 use lineside_node_tasks::Run;
 use lineside_wire::{
     Empty, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, PayloadBuilder, TokenLogprob,
-    decode_part,
+    decode_part, line::YieldedItem,
 };
+use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use crate::{model::Model, request::CALL_TIME_MAX, service::NodeState, statistics::now_ms};
@@ -211,6 +212,9 @@ impl Text {
         };
         let reasoning_tokens = count(reasoning_tokens);
         let item = GeneratedItem { text, reasoning, reasoning_tokens, tool_calls, end: Some(end), ..blank };
+        if self.node_state.upgrade().is_some_and(|node| node.texts.line().was_reserved_since(self.arrived)) {
+            return self.pass(&YieldedItem::new(&item), reply).await;
+        }
         self.pass(&item, reply).await
     }
 
@@ -224,7 +228,7 @@ impl Text {
     }
 
     /// Hands an item over. One who does not read it keeps nothing for ever.
-    async fn pass(&self, item: &GeneratedItem, reply: &mut Responder) -> Result<(), Stop> {
+    async fn pass<I: Serialize + Sync>(&self, item: &I, reply: &mut Responder) -> Result<(), Stop> {
         let passed = timeout(self.patience, reply.item(item, PayloadBuilder::new())).await;
         let unread =
             || Fault::new(FaultCode::Cancelled, "the generation was aborted: its caller does not read it");

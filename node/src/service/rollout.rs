@@ -121,7 +121,9 @@ impl NodeState {
                 part,
                 saved: SavedTime::default(),
             };
-            let (params, call) = copy.call(reply);
+            let (params, mut call) = copy.call(reply);
+            // No part waits for a copy, so it has no line priority.
+            call.context.affinity = None;
             self.infer_with(&candidate, params, call);
         }
     }

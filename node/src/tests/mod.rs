@@ -11,6 +11,7 @@ mod graph;
 #[cfg(target_os = "linux")]
 pub(crate) mod idle;
 mod isolation;
+mod line;
 mod load_check;
 mod onnx;
 mod overload;

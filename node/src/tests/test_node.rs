@@ -73,6 +73,11 @@ impl TestNode {
     }
 
     pub(super) fn around(start: impl FnOnce(NodeId) -> Node) -> Self {
+        Self::called_by(Role::Admin, start)
+    }
+
+    /// The same with a caller of this role.
+    pub(super) fn called_by(role: Role, start: impl FnOnce(NodeId) -> Node) -> Self {
         lineside_mesh::testing::set_patient(true);
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
@@ -83,7 +88,7 @@ impl TestNode {
             Arc::new(Identity::load(&directory).unwrap())
         };
         let press = identity(Role::Node, "press");
-        let caller = identity(Role::Admin, "caller");
+        let caller = identity(role, "caller");
         let node = start(press.node());
         let listening = MeshConfig::listening(([127, 0, 0, 1], 0).into());
         let presence = |identity: &Arc<Identity>| Arc::new(TestPresence::of(&Arc::clone(identity)));

@@ -37,6 +37,8 @@ struct Bench {
 struct State {
     /// Runs that were begun.
     begun: usize,
+    /// The first byte of the input of each.
+    order: Vec<u8>,
     /// Models whose opening was begun, and was done.
     opening: usize,
     opened: usize,
@@ -98,6 +100,10 @@ impl Workshop {
 
     pub(super) fn begun(&self) -> usize {
         self.bench.state.lock().unwrap().begun
+    }
+
+    pub(super) fn order(&self) -> Vec<u8> {
+        self.bench.state.lock().unwrap().order.clone()
     }
 
     pub(super) fn opened(&self) -> usize {
@@ -201,6 +207,7 @@ impl Session for Lathe {
     }
 
     fn run(&mut self, inputs: &[Tensor], _wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        self.bench.state.lock().unwrap().order.extend(inputs.first().and_then(|input| input.bytes.first()));
         match self.does.as_str() {
             "hold" => {
                 if !self.bench.hold(Some(&self.brake), |state| state.begun += 1) {

@@ -77,9 +77,15 @@ impl Work<'_> {
         let (Request::Tensors { fitting, .. }, Some(call)) = (&job.request, &job.pipeline) else {
             return Err(Fault::new(FaultCode::Internal, "a pipeline was given the request of another model"));
         };
+        let is_line = job.permit.is_line();
+        // Also between two steps, where other work would begin a run that the next step has to share the cores with.
+        let _reserved = is_line.then(|| {
+            let cores = pipeline.stable.steps.iter().map(|step| step.model.line_cores).max();
+            self.post.instances.line().reserve(cores.unwrap_or(1))
+        });
         let image = self.post.instances.on_one_core(|| decode(&pipeline.stable, &fitting.inputs))?;
         job.permit.await_steps();
-        let terms = StepTerms { caller: job.permit.caller(), priority, deadline: job.deadline };
+        let terms = StepTerms { caller: job.permit.caller(), priority, is_line, deadline: job.deadline };
         let input = PipelineInput { image, inputs: &fitting.inputs, params: &call.params };
         pipeline.run(&input, call.is_retry, terms, &stop.receiver)
     }

@@ -51,20 +51,22 @@ type Outcome = (Vec<Result<Vec<Tensor>, TaskError>>, Run);
 
 impl Work<'_> {
     /// Runs several calls as one and answers each.
-    pub(super) fn together(self, session: &mut dyn Session, mut jobs: Vec<QueuedRequest>) -> JointRun {
+    pub(super) fn together(mut self, session: &mut dyn Session, mut jobs: Vec<QueuedRequest>) -> JointRun {
         Permit::start_batch(jobs.iter_mut().map(|job| &mut job.permit), self.taken);
         let Some(parts) = parts(&jobs) else { return JointRun::Apart(jobs) };
         let rows: Vec<u64> = parts.iter().map(|part| part.rows).collect();
-        let Post { slot, watch, counters, instances, .. } = self.post;
+        let Post { slot, watch, counters, instances, queue, .. } = self.post;
         let wanted = || wanted_by_any(&jobs);
         slot.begin(jobs.iter().map(running));
         jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| watch.by(last));
-        let begun = Instant::now();
-        let mut session = ElasticSession::new(session, instances, slot);
+        let mut begun = Instant::now();
+        // An inspection is never batched.
+        let mut session = ElasticSession::new(session, instances, slot, queue, false);
         let mut turn = TaskContext::new(&mut session, &wanted);
         let outcome = guarded(|| self.joined(&parts, &rows, &mut turn));
         let stopped = slot.end();
         let ran = turn.into_runs();
+        self.count_as_queued(session.paused(), &mut begun);
         let saved = session.finish();
         let took = begun.elapsed();
         match outcome {

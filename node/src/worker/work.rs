@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Run, TaskContext, TaskError};
-use lineside_wire::{Executed, Fault, FaultCode, InferResult, RunReport, Tensor, into_payload};
+use lineside_wire::{
+    Executed, Fault, FaultCode, InferResult, Parameter, RunReport, Tensor, into_payload,
+    line::YIELDED_PARAMETER,
+};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -63,17 +66,18 @@ impl Work<'_> {
     ///
     /// # Errors
     /// The engine panicked, in its words. The caller has been answered.
-    pub(super) fn alone(self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
-        let Post { slot, watch, instances, .. } = self.post;
-        let begun = Instant::now();
+    pub(super) fn alone(mut self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
+        let Post { slot, watch, instances, queue, .. } = self.post;
+        let mut begun = Instant::now();
         let still_wanted = || still_wanted(&job);
         slot.begin([running(&job)]);
         watch.by(job.deadline);
-        let mut session = ElasticSession::new(session, instances, slot);
+        let mut session = ElasticSession::new(session, instances, slot, queue, job.permit.is_line());
         let mut turn = TaskContext::new(&mut session, &still_wanted);
         let outcome = guarded(|| self.outputs(&job, &mut turn));
         let stopped = slot.end();
         let runs = turn.into_runs();
+        self.count_as_queued(session.paused(), &mut begun);
         let saved = session.finish();
         let took = begun.elapsed();
         match outcome {
@@ -104,6 +108,14 @@ impl Work<'_> {
                 self.fail(job, &self.panicked(), &runs, took);
                 Err(panic)
             }
+        }
+    }
+
+    /// Moves the start of a run behind its pause, which must neither slow a canary nor inflate predicted waits.
+    pub(super) fn count_as_queued(&mut self, pause: Duration, begun: &mut Instant) {
+        if !pause.is_zero() {
+            self.taken += pause;
+            *begun += pause;
         }
     }
 
@@ -163,7 +175,10 @@ impl Work<'_> {
         if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.post.cache) {
             cache.put(key, &outputs);
         }
-        let (sent, parameters) = response_parts(&outputs, self.post.execution.as_ref());
+        let (sent, mut parameters) = response_parts(&outputs, self.post.execution.as_ref());
+        if self.post.instances.line().was_reserved_since(job.arrived) && !job.permit.is_line() {
+            parameters.insert(YIELDED_PARAMETER.to_owned(), Parameter::Bool(true));
+        }
         outputs.truncate(sent.len());
         let (outputs, payload) = into_payload(outputs);
         let result = InferResult {

@@ -41,6 +41,9 @@ const BATCH_TOKENS_MAX: usize = 8192;
 /// Most tokens of one batch on a CPU, where more cost the same per token. Small batches spread evenly over idle cores.
 const CPU_BATCH_TOKENS_MAX: usize = 256;
 
+/// The same while a line runs. A part shares the cores with the batches that have begun, so this bounds its delay.
+const LINE_BATCH_TOKENS_MAX: usize = 96;
+
 /// Most padding tokens of one batch on a CPU: about what one more run costs.
 const CPU_PADDING_MAX: usize = 24;
 
@@ -156,7 +159,9 @@ impl TextModel {
             None if is_on_cpu => CPU_PADDING_MAX,
             None => usize::MAX,
         };
-        let tokens = if is_on_cpu { CPU_BATCH_TOKENS_MAX } else { BATCH_TOKENS_MAX };
+        let cpu_tokens =
+            if turn.session.expects_part() { LINE_BATCH_TOKENS_MAX } else { CPU_BATCH_TOKENS_MAX };
+        let tokens = if is_on_cpu { cpu_tokens } else { BATCH_TOKENS_MAX };
         BatchLimits { texts: self.batch_texts_max, tokens, padding }
     }
 

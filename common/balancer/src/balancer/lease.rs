@@ -17,6 +17,8 @@ pub struct Lease {
     pub(super) peer: Arc<Peer>,
     /// Whether the peer forwards the call to a node instead of running it.
     pub(crate) is_gateway: bool,
+    /// Whether the call gave way to an inspection. Its latency then makes no outlier of the peer.
+    pub(crate) has_yielded: bool,
     /// The latency histogram of the call's model, if it is tracked.
     pub(super) latency: Option<Arc<ModelLatency>>,
 }

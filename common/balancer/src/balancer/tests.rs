@@ -129,6 +129,20 @@ fn the_node_with_the_fewest_calls_gets_the_next() {
 }
 
 #[test]
+fn a_part_goes_to_the_least_loaded_node_whatever_the_policy_and_also_to_a_full_one() {
+    let fixture = Fixture::with(["press", "weld"]);
+    fixture.send(2);
+    fixture.balancer.set(Balancing { policy: Policy::RoundRobin, ..Balancing::default() });
+    let part = |tried: &[NodeId]| {
+        name(&fixture.balancer.lease_for_line(None, Wanted::Model(&add(), None), tried, fixture.now).unwrap())
+    };
+    let running = fixture.lease_of("press");
+    assert_eq!([part(&[]), part(&[]), part(&[])], ["weld"; 3]);
+    fixture.report(running, Outcome::Full { load: None, retry_after: None });
+    assert_eq!(part(&[id("weld")]), "press");
+}
+
+#[test]
 fn on_a_tie_the_node_that_waited_longest_gets_the_call() {
     let fixture = Fixture::with(["glue", "press", "weld"]);
     assert_eq!(fixture.send(6), ["glue", "press", "weld", "glue", "press", "weld"]);

@@ -14,7 +14,12 @@ use std::{future::poll_fn, ops::Deref, task::Poll, time::Duration};
 
 use futures_util::future::BoxFuture;
 use lineside_mesh::{CallFailure, Destination, Outbound};
-use lineside_wire::{CallContext, Executed, method};
+use lineside_wire::{
+    CallContext, Executed,
+    line::{LineParams, YIELDED_PARAMETER},
+    method,
+};
+use serde::Serialize;
 use tokio::time::Instant;
 use tracing::{Instrument, debug, debug_span};
 
@@ -162,15 +167,25 @@ impl<'a, T: Transport> Race<'a, T> {
             Some(future) => (future, StallDetector::new(None, None, now.into_std())),
             None => {
                 let signs = self.stall_timeouts.and_then(|_| self.pool.transport.signs(to));
-                (self.send(to, context), StallDetector::new(self.stall_timeouts, signs, now.into_std()))
+                let future = if context.is_line() {
+                    self.send(to, context, LineParams::new(&call.params))
+                } else {
+                    self.send(to, context, &call.params)
+                };
+                (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()))
             }
         };
         Box::new(Attempt { future: future.instrument(span), lease, why, started_at: now, stall })
     }
 
     /// Sends an attempt over the network.
-    fn send(&self, to: Destination, context: CallContext) -> BoxFuture<'a, AttemptResult> {
-        let (transport, InferCall { params, payload, .. }) = (&self.pool.transport, self.call);
+    fn send(
+        &self,
+        to: Destination,
+        context: CallContext,
+        params: impl Serialize + Send + 'a,
+    ) -> BoxFuture<'a, AttemptResult> {
+        let (transport, InferCall { payload, .. }) = (&self.pool.transport, self.call);
         Box::pin(async move {
             let outbound = Outbound { method: method::INFER, context, params, payload: payload.clone() };
             let reply = transport.call(to, outbound).await?;
@@ -238,7 +253,9 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     fn on_response(&self, attempt: Attempt<'_>, mut reply: InferReply, in_flight: &InFlight<'_>) -> Step {
-        let Attempt { lease, why, started_at, .. } = attempt;
+        let Attempt { mut lease, why, started_at, .. } = attempt;
+        let parameters = &mut reply.result.parameters;
+        lease.has_yielded = !parameters.is_empty() && parameters.remove(YIELDED_PARAMETER).is_some();
         let now = Instant::now();
         let load = own_load(&reply.report, lease.node());
         self.pool.balancer.report(lease, Outcome::Answered { load, took: now - started_at }, now.into_std());
@@ -304,7 +321,13 @@ impl<'a, T: Transport> Race<'a, T> {
         let now = now.into_std();
         // The same outage may have silenced other peers, so prefer those that have responded since.
         let responsive = balancer.lease_responsive(only.stall.last_activity(), wanted, tried, now);
-        let alternative = responsive.or_else(|_| balancer.lease_not_full(wanted, tried, now));
+        let alternative = responsive.or_else(|_| {
+            if self.call.context.is_line() {
+                balancer.lease_for_line(None, wanted, tried, now)
+            } else {
+                balancer.lease_not_full(wanted, tried, now)
+            }
+        });
         match alternative {
             Ok(lease) if action == Intervention::Replace => {
                 self.cancel_unsent(in_flight);
@@ -338,11 +361,12 @@ impl<'a, T: Transport> Race<'a, T> {
 
     /// Takes a retry or a hedge from the budget, unless the cluster is overloaded.
     ///
-    /// Overload is ignored if the peer's process `has_died`: its work is lost, so a retry adds no load.
+    /// Overload is ignored if the peer's process `has_died`: its work is lost, so a retry adds no load. A call with
+    /// line priority ignores it too, since it waits for no other work.
     fn try_withdraw(&self, why: Why, has_died: bool) -> bool {
         let now = Instant::now().into_std();
         let budget = &self.pool.budget;
-        (has_died || !self.pool.balancer.is_overloaded(self.wanted(), now))
+        (has_died || self.call.context.is_line() || !self.pool.balancer.is_overloaded(self.wanted(), now))
             && if why == Why::Hedge { budget.withdraw_hedge(now) } else { budget.withdraw_retry(now) }
     }
 

@@ -17,7 +17,7 @@ use futures_util::{StreamExt as _, stream, stream::BoxStream};
 use lineside_mesh::{CallFailure, Item, Mesh, Outbound};
 use lineside_wire::{
     BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams,
-    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, method, wall_clock,
+    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, line::YieldedItem, method, wall_clock,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -400,8 +400,12 @@ impl PeerStream {
             self.report(Outcome::Late);
             return Err(StreamError::Timeout);
         };
+        let encoded = item.as_ref().and_then(|item| item.as_ref().ok()).map(|item| item.item.clone());
         match decode_item(item, self.node) {
             Ok(item) if item.end.is_some() => {
+                if let Some(lease) = &mut self.lease {
+                    lease.has_yielded = encoded.is_some_and(|encoded| YieldedItem::is_in(&encoded));
+                }
                 let took = self.started_at.elapsed() / self.tokens.max(1);
                 self.report(Outcome::Answered { load: None, took });
                 Ok(item)

@@ -22,6 +22,9 @@ use crate::{config::LiveConfig, errors::spread};
 /// Retry-After while all permits are taken: most requests take less, so some are free by then.
 const CROWDED_RETRY_MS: u64 = 500;
 
+/// Permits beyond `in_flight_max` for the models in `line_models`.
+const LINE_PERMITS: usize = 16;
+
 /// The open requests and connections, for the metrics.
 #[derive(Clone, Default)]
 pub struct CapacityGauges {
@@ -33,6 +36,8 @@ pub struct CapacityGauges {
 pub struct Capacity {
     config: LiveConfig,
     in_flight: Shares,
+    /// The [`LINE_PERMITS`] that are taken.
+    line_in_flight: AtomicUsize,
     connections: AtomicUsize,
     /// Connections by address: at most one entry per connection. Locked when one opens or closes.
     by_address: Mutex<HashMap<u128, usize>>,
@@ -52,6 +57,7 @@ impl Capacity {
         Arc::new(Self {
             config,
             in_flight,
+            line_in_flight: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             by_address: Mutex::default(),
             secret: RandomState::new(),
@@ -65,20 +71,50 @@ impl Capacity {
     /// # Errors
     /// `BUSY`, at once: there is none.
     pub fn enter(self: &Arc<Self>, client: ClientKey) -> Result<Permit, Fault> {
+        self.enter_for(client, || None)
+    }
+
+    /// The same for a request whose `model` may have line priority. That is looked up only when there is no permit.
+    pub(crate) fn enter_for<'a>(
+        self: &Arc<Self>,
+        client: ClientKey,
+        model: impl FnOnce() -> Option<&'a str>,
+    ) -> Result<Permit, Fault> {
         let client = self.sharer(client);
-        self.in_flight.try_acquire(client).map_err(|overload| self.overload(overload))?;
+        let client = match self.in_flight.try_acquire(client) {
+            Ok(()) => Some(client),
+            Err(_) if self.is_line(model()) && take(&self.line_in_flight, LINE_PERMITS) => None,
+            Err(overload) => return Err(self.overload(overload)),
+        };
         self.gauges.in_flight.inc();
         Ok(Permit { capacity: Arc::clone(self), client })
     }
 
-    fn release(&self, client: Client) {
-        self.in_flight.release(client);
+    /// Whether the settings give this model line priority.
+    pub(crate) fn is_line(&self, model: Option<&str>) -> bool {
+        model.is_some_and(|model| self.config.get().line_models.iter().any(|name| name == model))
+    }
+
+    fn release(&self, client: Option<Client>) {
+        match client {
+            Some(client) => self.in_flight.release(client),
+            None => _ = self.line_in_flight.fetch_sub(1, Ordering::Relaxed),
+        }
         self.gauges.in_flight.dec();
     }
 
     /// Rejects a request whose body would be read in vain. It takes no permit, so that a slow body blocks nobody.
     pub fn has_room(&self, client: ClientKey) -> Result<(), Fault> {
-        if self.in_flight.is_uncontended() {
+        self.has_room_for(client, || None)
+    }
+
+    /// The same for a request whose `model` may have line priority.
+    pub(crate) fn has_room_for<'a>(
+        &self,
+        client: ClientKey,
+        model: impl FnOnce() -> Option<&'a str>,
+    ) -> Result<(), Fault> {
+        if self.in_flight.is_uncontended() || self.is_line(model()) {
             return Ok(());
         }
         self.in_flight.has_room(self.sharer(client)).map_err(|overload| self.overload(overload))
@@ -156,7 +192,8 @@ fn take(taken: &AtomicUsize, max: usize) -> bool {
 /// One of the gateway's `in_flight_max` requests, released when dropped.
 pub struct Permit {
     capacity: Arc<Capacity>,
-    client: Client,
+    /// `None` for one of the [`LINE_PERMITS`].
+    client: Option<Client>,
 }
 
 impl Drop for Permit {

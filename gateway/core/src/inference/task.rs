@@ -188,7 +188,7 @@ impl Inference<'_> {
             task: Some(model.task),
             classification: Default::default(),
         };
-        let permit = self.permit()?;
+        let permit = self.permit_for(params.model.as_str())?;
         let mut call = self.cluster_call(TensorRequest::new(params, payload));
         let outcome = self.call(&mut call).await;
         drop((call, permit, room));

@@ -39,6 +39,8 @@ pub fn station_schemas() -> Value {
                 "takes_calls": of("boolean", "Whether a call can trigger it."),
                 "camera_triggers": of("boolean", "Whether its camera triggers it."),
                 "deadline_ms": of("integer", "Longest time from a trigger to its result."),
+                "p99_ms": or_null("number", "The p99 of that time for its last 500 parts within an hour."),
+                "p99_parts": of("integer", "How many parts that is of."),
                 "state": of("string", "idle, acquiring, inferring or stopped."),
                 "counts": of("object", "Since its start: triggers, ok, nok, errors and missed."),
                 "last": or_null("object", "The last result, without its prediction."),

@@ -29,7 +29,7 @@ impl Inspector for GatewayInspector {
             }
             let model = (recipe.model.as_str(), recipe.version);
             let (version, mut prediction) = gateway
-                .inspect(&station, model, image, Parameters::new(), deadline)
+                .inspect(Some(station.as_str()), model, image, Parameters::new(), deadline)
                 .await
                 .map_err(classify)?;
             let version = version.to_string();

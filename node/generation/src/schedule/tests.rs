@@ -43,6 +43,16 @@ fn a_prompt_is_read_in_large_chunks_alone_and_in_small_ones_beside_answers() {
 }
 
 #[test]
+fn a_prompt_is_read_in_small_chunks_while_a_line_runs() {
+    let mut schedule = Schedule::new(LIMITS);
+    schedule.offer(wish(1, &[7; 200], 10)).unwrap();
+    schedule.expect_part(true);
+    assert_eq!(read(&mut schedule), Some((1, 0, 8)));
+    schedule.expect_part(false);
+    assert_eq!(read(&mut schedule), Some((1, 8, 128)));
+}
+
+#[test]
 fn no_token_of_a_prompt_is_read_alone() {
     let mut schedule = Schedule::new(LIMITS);
     schedule.offer(wish(1, &[7; 129], 10)).unwrap();

@@ -151,6 +151,15 @@ fn a_dynamically_quantized_model_runs_texts_one_by_one() {
 }
 
 #[test]
+fn batches_are_smaller_while_a_line_runs_and_give_the_same_vectors() {
+    let (mut model, texts) = (encoder(), ["pump leak"; 30]);
+    let usual = model.embed(&texts, None).unwrap();
+    model.is_beside_line = true;
+    assert_eq!(model.embed(&texts, None).unwrap(), usual);
+    assert_eq!(model.batches, [30, 24, 6]);
+}
+
+#[test]
 fn one_file_of_the_library_is_enough_to_imply_the_task() {
     for (file, content) in [
         ("1_Pooling/config.json", json!({"pooling_mode_cls_token": true})),

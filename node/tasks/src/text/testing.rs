@@ -48,6 +48,8 @@ pub(crate) struct TestModel {
     pub(crate) graph: ScannedModel,
     /// The number of texts in each run so far.
     pub(crate) batches: Vec<usize>,
+    /// Whether it computes on a CPU that also inspects parts.
+    pub(crate) is_beside_line: bool,
 }
 
 impl TestModel {
@@ -57,7 +59,14 @@ impl TestModel {
         let signature =
             Signature { inputs: inputs.into(), outputs: vec![spec(output, Datatype::Fp32, shape)] };
         let home = tempfile::tempdir().unwrap();
-        let model = Self { home, signature, per_token, graph: ScannedModel::default(), batches: Vec::new() };
+        let model = Self {
+            home,
+            signature,
+            per_token,
+            graph: ScannedModel::default(),
+            batches: Vec::new(),
+            is_beside_line: false,
+        };
         model.json("tokenizer.json", &bert());
         model
     }
@@ -134,6 +143,14 @@ impl Session for TestModel {
 
     fn stopper(&self) -> Arc<dyn Stopper> {
         unreachable!("tasks do not stop a run")
+    }
+
+    fn is_on_cpu(&self) -> bool {
+        self.is_beside_line
+    }
+
+    fn expects_part(&self) -> bool {
+        self.is_beside_line
     }
 
     fn run(&mut self, inputs: &[Tensor], _wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {

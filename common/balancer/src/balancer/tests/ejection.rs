@@ -260,6 +260,24 @@ fn nobody_is_excused_for_anything_by_what_it_says_of_itself() {
 }
 
 #[test]
+fn a_node_whose_calls_give_way_to_a_line_is_no_outlier() {
+    let is_ejected = |has_yielded: bool| {
+        let mut fixture = Fixture::with(NAMES);
+        (0..20 * 40).any(|_| {
+            for name in NAMES {
+                let Ok(mut lease) = fixture.try_lease(&fixture.others(name)) else { continue };
+                lease.has_yielded = has_yielded && name == "press";
+                let took = Duration::from_millis(if name == "press" { 200 } else { 3 });
+                fixture.report(lease, Outcome::Answered { load: None, took });
+            }
+            fixture.pass(Duration::from_millis(25));
+            fixture.ejected("press").is_some()
+        })
+    };
+    assert_eq!([false, true].map(is_ejected), [true, false]);
+}
+
+#[test]
 fn who_alone_has_a_slow_model_is_not_slow() {
     let mut fixture = Fixture::with(NAMES);
     let slow: ModelName = "slow".parse().unwrap();

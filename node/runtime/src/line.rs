@@ -1,0 +1,215 @@
+//! Gives a node's cores to the inspection of a part: other work pauses between two of its runs, parts or steps.
+//!
+//! Nice values cannot do this, since a session serves both kinds of work and its thread cannot take one back.
+
+use std::{
+    sync::{
+        Condvar, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+/// Longest pause of other work. Below the 250 ms after which a gateway may take a model for stuck.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// How long other work goes on after such a pause, so that a line without gaps leaves it about a tenth of the time.
+const RESUME_FOR: Duration = Duration::from_millis(20);
+
+/// The least time after a part for which the next one is expected. Short steps cost throughput, so they end with the line.
+const EXPECTED_FOR_MIN: Duration = Duration::from_secs(5);
+
+/// The longest gap between two parts of a line that runs. After a longer one it starts anew.
+const CYCLE_MAX: Duration = Duration::from_secs(60);
+
+/// Counts the cores that inspections have reserved. Without one, other work pays a single atomic load.
+#[derive(Debug)]
+pub struct LineGate {
+    /// Changes only under the lock of `state`. It may exceed the node's cores.
+    reserved: AtomicUsize,
+    began: Instant,
+    /// When the last reservation ended, in microseconds after `began`; 0 before the first.
+    ended_us: AtomicU64,
+    /// For how many microseconds after that the next part is expected.
+    expected_for_us: AtomicU64,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Since when cores have been reserved without a gap.
+    since: Instant,
+    /// Gaps so far.
+    gaps: u64,
+    paused: usize,
+    pause_max: Duration,
+}
+
+/// Keeps cores from other work until it is dropped.
+#[must_use]
+pub struct LinePermit<'a> {
+    gate: &'a LineGate,
+    cores: usize,
+}
+
+impl Default for LineGate {
+    fn default() -> Self {
+        let began = Instant::now();
+        Self {
+            reserved: AtomicUsize::new(0),
+            began,
+            ended_us: AtomicU64::new(0),
+            expected_for_us: AtomicU64::new(0),
+            state: Mutex::new(State { since: began, gaps: 0, paused: 0, pause_max: PAUSE_MAX }),
+            changed: Condvar::new(),
+        }
+    }
+}
+
+impl LineGate {
+    /// Reserves cores for an inspection that runs. One that is queued must not: it may wait for paused work.
+    pub fn reserve(&self, cores: usize) -> LinePermit<'_> {
+        let mut state = self.lock();
+        if self.reserved.fetch_add(cores, Ordering::AcqRel) == 0 {
+            state.since = Instant::now();
+            let gap = self.ended().map(|ended| state.since.saturating_duration_since(ended));
+            let expected_for = next_expected_for(self.expected_for(), gap);
+            self.expected_for_us.store(expected_for.as_micros() as u64, Ordering::Release);
+        }
+        LinePermit { gate: self, cores }
+    }
+
+    #[inline]
+    pub fn reserved(&self) -> usize {
+        self.reserved.load(Ordering::Acquire)
+    }
+
+    /// Pauses other work while cores are reserved, unless `may_resume`, which gets their number. Returns the pause.
+    ///
+    /// `may_resume` runs under the gate's lock. Whoever changes its result calls [`Self::wake`].
+    pub fn give_way(&self, mut may_resume: impl FnMut(usize) -> bool) -> Duration {
+        if self.reserved() == 0 {
+            return Duration::ZERO;
+        }
+        let (begun, mut state) = (Instant::now(), self.lock());
+        // A gap ends the pause, also one that is over before this thread wakes.
+        let gaps = state.gaps;
+        state.paused += 1;
+        while self.reserved() > 0 && state.gaps == gaps && !may_resume(self.reserved()) {
+            let Some(left) = pause_left(state.since.elapsed(), state.pause_max) else { break };
+            let (next, wait) = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
+            state = next;
+            if wait.timed_out() {
+                break;
+            }
+        }
+        state.paused -= 1;
+        begun.elapsed()
+    }
+
+    /// Has paused work look again whether it may resume.
+    pub fn wake(&self) {
+        if self.lock().paused > 0 {
+            self.changed.notify_all();
+        }
+    }
+
+    /// Whether cores were reserved at any time since then.
+    #[inline]
+    pub fn was_reserved_since(&self, then: Instant) -> bool {
+        self.reserved() > 0 || self.ended().is_some_and(|ended| then <= ended)
+    }
+
+    /// Whether the line runs, so that other work should take short steps.
+    pub fn expects_part(&self) -> bool {
+        self.reserved() > 0 || self.ended().is_some_and(|ended| ended.elapsed() < self.expected_for())
+    }
+
+    /// For tests: the threads that are paused.
+    #[doc(hidden)]
+    pub fn paused(&self) -> usize {
+        self.lock().paused
+    }
+
+    /// For tests, whose order must not depend on time.
+    #[doc(hidden)]
+    pub fn set_pause_max(&self, pause_max: Duration) {
+        self.lock().pause_max = pause_max;
+    }
+
+    #[inline]
+    fn ended(&self) -> Option<Instant> {
+        let ended_us = self.ended_us.load(Ordering::Acquire);
+        (ended_us != 0).then(|| self.began + Duration::from_micros(ended_us))
+    }
+
+    fn expected_for(&self) -> Duration {
+        Duration::from_micros(self.expected_for_us.load(Ordering::Acquire))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for LinePermit<'_> {
+    fn drop(&mut self) {
+        let gate = self.gate;
+        let mut state = gate.lock();
+        gate.ended_us.store(gate.began.elapsed().as_micros() as u64 + 1, Ordering::Release);
+        if gate.reserved.fetch_sub(self.cores, Ordering::AcqRel) == self.cores {
+            state.gaps += 1;
+        }
+        drop(state);
+        gate.changed.notify_all();
+    }
+}
+
+/// For how long the next part is expected, after a `gap` since the last one: for two of the line's cycles.
+fn next_expected_for(before: Duration, gap: Option<Duration>) -> Duration {
+    let cycle = gap.filter(|gap| *gap <= CYCLE_MAX);
+    // A long gap fades slowly, since two stations of one line make a short and a long one in turn.
+    cycle.map_or(Duration::ZERO, |cycle| (cycle * 2).max(before * 7 / 8)).max(EXPECTED_FOR_MIN)
+}
+
+/// How much longer other work pauses after cores have been `reserved_for` so long. `None` while it is its turn.
+fn pause_left(reserved_for: Duration, pause_max: Duration) -> Option<Duration> {
+    let in_period = reserved_for.as_micros() % (pause_max + RESUME_FOR).as_micros();
+    pause_max.checked_sub(Duration::from_micros(in_period as u64)).filter(|left| !left.is_zero())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_without_gaps_leaves_other_work_a_turn_after_each_pause() {
+        let left = |ms| pause_left(Duration::from_millis(ms), PAUSE_MAX).map(|left| left.as_millis());
+        assert_eq!([0, 150, 200, 219].map(left), [Some(200), Some(50), None, None]);
+        assert_eq!([220, 419, 420].map(left), [Some(200), Some(1), None]);
+    }
+
+    #[test]
+    fn the_next_part_is_expected_for_two_cycles() {
+        let after = |before, gap: Option<u64>| {
+            next_expected_for(Duration::from_secs(before), gap.map(Duration::from_secs)).as_secs()
+        };
+        assert_eq!([after(0, None), after(5, Some(1)), after(5, Some(20))], [5, 5, 40]);
+        assert_eq!([after(40, Some(0)), after(40, Some(61))], [35, 5]);
+    }
+
+    #[test]
+    fn a_pause_ends_though_the_inspection_does_not() {
+        let (gate, before) = (LineGate::default(), Instant::now());
+        assert!(!gate.expects_part() && gate.give_way(|_| false).is_zero());
+        let permit = gate.reserve(2);
+        gate.give_way(|_| false);
+        assert!(PAUSE_MAX <= before.elapsed());
+        drop(permit);
+        assert!(gate.was_reserved_since(before) && gate.expected_for() == EXPECTED_FOR_MIN);
+        assert!(!gate.was_reserved_since(Instant::now() + PAUSE_MAX));
+    }
+}
