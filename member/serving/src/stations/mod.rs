@@ -5,25 +5,34 @@
 //!                                     │          └────► observer ─► metrics, records
 //!                                     └─► problems ─► gossip ─► status
 //! the camera's last image ─► image_watch ─► status
-//! any gateway ─► directory ─► the station here, or `stations.forward` to its member
+//! any gateway ─► backend ─► location ─► triggers, live_image ─┬─► directory ─► the station here
+//!                   └─────► listing ──────────────────────────┴─► forward ─► its member
 //! ```
 //!
 //! `standby` adds what two members of one station need.
-//! `overlaps`, `placement`, `problems`, `region` and `threshold` are pure. `cameras` serves a CA host while a station is commissioned.
+//! `overlaps`, `placement`, `problems`, `region`, `rows` and `threshold` are pure. `cameras` serves a CA host while a station is commissioned.
 
+mod backend;
 pub mod cameras;
 mod directory;
 mod driver;
+mod forward;
 mod image_watch;
 mod inspector;
+mod listing;
+mod live_image;
+mod location;
 mod metrics;
 mod observer;
 mod overlaps;
 pub mod placement;
 pub mod problems;
 mod region;
+mod rows;
 pub mod standby;
 mod threshold;
+mod triggers;
 
-pub use directory::{Directory, serve};
+pub use directory::Directory;
 pub use driver::Driver;
+pub use forward::serve;

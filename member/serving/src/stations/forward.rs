@@ -1,0 +1,92 @@
+//! Defines and serves `stations.forward`, by which one member reaches the stations of another.
+
+use std::sync::Arc;
+
+use lineside_certs::roles;
+use lineside_gateway::stations::{ImageHead, ImageParams, StationBackend as _, TriggerParams};
+use lineside_mesh::{Destination, Incoming, Outbound, Served};
+use lineside_wire::{Empty, PayloadBuilder, decode_part};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    Directory,
+    standby::takeover::{Heartbeat, Order},
+};
+
+/// The params of `stations.forward`. Without any, it lists.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Forward {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) trigger: Option<TriggerParams>,
+    /// Whether the sender has chosen this member of a pair as the active one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_chosen: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) image: Option<ImageParams>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) heartbeat: Option<HeartbeatParams>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct HeartbeatParams {
+    station: String,
+    order: Option<Order>,
+}
+
+/// The result of `stations.forward` for an image, whose file is the payload. An earlier release lists instead.
+#[derive(Deserialize, Serialize)]
+pub(super) struct ForwardedImage {
+    is_image: bool,
+    pub(super) head: Option<ImageHead>,
+}
+
+/// Answers `stations.forward`. The response is JSON in the payload, because a prediction can be too long for a head.
+pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
+    Served::Later(Box::pin(async move {
+        let outcome = match decode_part(&call.params) {
+            // A gateway of an earlier release, or one without the settings, takes either member for the only one.
+            Ok(Forward { trigger: Some(params), is_chosen: false, .. })
+                if directory.has_pair(&params.station) =>
+            {
+                directory.trigger(params, &|_| true).await
+            }
+            Ok(Forward { trigger: Some(params), .. }) => directory.trigger_here(params).await,
+            Ok(Forward { image: Some(params), .. }) => match directory.image_here(&params) {
+                Ok(image) => {
+                    let (mut payload, (head, file)) = (PayloadBuilder::new(), image.unzip());
+                    payload.push(file.unwrap_or_default());
+                    return call.reply.answer(&ForwardedImage { is_image: true, head }, None, payload);
+                }
+                Err(fault) => Err(fault),
+            },
+            Ok(Forward { heartbeat: Some(HeartbeatParams { station, order }), .. }) => {
+                Ok(json!(directory.heartbeat_here(&station, order)))
+            }
+            Ok(Forward { .. }) => Ok(directory.rows_here().into()),
+            Err(fault) => Err(fault),
+        };
+        match outcome {
+            Ok(json) => {
+                let mut payload = PayloadBuilder::new();
+                payload.push(json.to_string().into());
+                call.reply.answer(&Empty {}, None, payload);
+            }
+            Err(fault) => call.reply.fail(&fault, None),
+        }
+    }))
+}
+
+impl Directory {
+    /// Returns another member's heartbeat, if it runs the station. An earlier release lists instead.
+    pub(super) async fn heartbeat_at(
+        &self,
+        to: Destination,
+        station: &str,
+        order: Option<Order>,
+    ) -> Option<Heartbeat> {
+        let heartbeat = Some(HeartbeatParams { station: station.to_owned(), order });
+        let call = Outbound::new(roles::STATIONS_FORWARD, Forward { heartbeat, ..Forward::default() });
+        serde_json::from_slice(&self.mesh.call(to, call).await.ok()?.payload).ok()
+    }
+}
