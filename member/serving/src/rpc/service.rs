@@ -103,10 +103,7 @@ impl Service for MemberService {
                 Some(meter) => meter.serve(call),
                 None => refuse(call, &starting()),
             },
-            roles::LOGIN_CREATE => {
-                let ca = self.ca.is_open().then(|| self.ca.clone());
-                login::serve(call, self.local.state(), self.gateway.get().cloned(), ca)
-            }
+            roles::LOGIN_CREATE => self.login(call),
             method::TRUST_GET => self.trust(call),
             method::CERTS_RENEW | method::CERTS_WEB => self.issue(call),
             roles::CERTS_HOST | roles::CERTS_REPLACE | roles::TRUST_MERGE => {
@@ -117,16 +114,7 @@ impl Service for MemberService {
                 let local = self.local.state();
                 self.operators.serve(call, &local)
             }
-            method::MEMBER_SETTINGS => {
-                let local = self.local.state();
-                let stations = self.stations.get().and_then(Weak::upgrade);
-                self.settings.serve(call, &local, |new, revision| async move {
-                    match stations {
-                        Some(directory) => Box::pin(directory.check_push(&new, revision.as_ref())).await,
-                        None => Vec::new(),
-                    }
-                })
-            }
+            method::MEMBER_SETTINGS => self.member_settings(call),
             roles::SETTINGS_SUPERSEDED => self.settings.serve_superseded(call),
             method::CLUSTER_WATCH => match self.cluster_state.get() {
                 Some(cluster_state) => cluster_watch::serve(call, Arc::clone(cluster_state)),
@@ -140,76 +128,24 @@ impl Service for MemberService {
             | method::MODELS_ROLLBACK
             | roles::MODELS_CHECK_ROLLBACK
             | method::MODELS_DESIRED
-            | method::MODELS_REMOVE => match &self.pieces {
-                Some(pieces) => {
-                    match self.stations.get().and_then(Weak::upgrade).filter(|_| changes_model(&call)) {
-                        Some(directory) => {
-                            standby::changes::serve_model_change(directory, Arc::clone(pieces), call)
-                        }
-                        None => pieces.serve(call),
-                    }
-                }
-                None => {
-                    let text = "this member does not share its models (node.share); try another member";
-                    refuse(call, &Fault::new(FaultCode::ModelNotFound, text))
-                }
-            },
+            | method::MODELS_REMOVE => self.share_models(call),
             method::BUDGET_BORROW => budgets::serve(self.budgets.get(), call),
             method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
-            name if name.starts_with(JOBS) => match self.gateway.get() {
-                Some(gateway) => self.by_gateway(gateway, call),
-                None => {
-                    let text =
-                        "this member has no gateway, and so keeps no jobs: try a member with a gateway";
-                    refuse(call, &Fault::new(FaultCode::Unreachable, text))
-                }
-            },
+            name if name.starts_with(JOBS) => self.jobs(call),
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
             method::MODELS_ROLLOUT | method::TOKENIZE => self.by_own_node(call),
-            roles::RECORDS_QUERY | roles::RECORDS_FORWARD => match self.records.get().and_then(Weak::upgrade)
-            {
-                Some(directory) => records::serve(directory, call),
-                None => {
-                    refuse(call, &Fault::new(FaultCode::Unreachable, "this member has no running gateway"))
-                }
-            },
-            roles::RECORDS_KEEPERS | roles::RECORDS_ACCEPT_LOSS => {
-                match self.keepers.get().and_then(Weak::upgrade) {
-                    Some(keepers) => keepers.serve(call),
-                    None => refuse(call, &starting()),
-                }
-            }
+            roles::RECORDS_QUERY | roles::RECORDS_FORWARD => self.by_records(call),
+            roles::RECORDS_KEEPERS | roles::RECORDS_ACCEPT_LOSS => self.by_keepers(call),
             roles::MEMBER_HOLDINGS => holdings::serve(self, call),
             roles::STATIONS_FORWARD | roles::STATIONS_CAMERA | roles::STATIONS_SWITCH => {
-                match self.stations.get().and_then(Weak::upgrade) {
-                    Some(directory) if call.method == roles::STATIONS_CAMERA => {
-                        stations::cameras::serve(directory, call)
-                    }
-                    Some(directory) if call.method == roles::STATIONS_SWITCH => {
-                        standby::switch::serve(directory, call)
-                    }
-                    Some(directory) => stations::serve(directory, call),
-                    None => refuse(call, &starting()),
-                }
+                self.by_stations(call)
             }
             method::GATEWAY_ACTIVITY
             | method::UPSTREAMS_LIST
             | method::UPSTREAMS_CHECK
             | roles::STATIONS_LIST
-            | roles::STATIONS_TRIGGER => match self.gateway.get() {
-                Some(gateway) => self.by_gateway(gateway, call),
-                None => refuse(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
-            },
-            method::MODELS_LOAD | method::MODELS_UNLOAD | method::MODELS_STATISTICS
-                if call.peer.role.is_member() =>
-            {
-                self.by_own_node(call)
-            }
-            _ if call.peer.role.is_member() && !self.needs_routes(&call) => self.by_member(call),
-            _ => match self.gateway.get() {
-                Some(gateway) => self.by_gateway(gateway, call),
-                None => self.by_member(call),
-            },
+            | roles::STATIONS_TRIGGER => self.by_gateway_only(call),
+            _ => self.by_role(call),
         }
     }
 
@@ -252,6 +188,100 @@ impl MemberService {
             files: FileWorker::default(),
             resources: OnceLock::new(),
             calls: TaskTracker::new(),
+        }
+    }
+
+    /// Dispatches what depends on the caller's role, as in the table above.
+    fn by_role(&self, call: Incoming) -> Served {
+        match call.method.as_str() {
+            method::MODELS_LOAD | method::MODELS_UNLOAD | method::MODELS_STATISTICS
+                if call.peer.role.is_member() =>
+            {
+                self.by_own_node(call)
+            }
+            _ if call.peer.role.is_member() && !self.needs_routes(&call) => self.by_member(call),
+            _ => match self.gateway.get() {
+                Some(gateway) => self.by_gateway(gateway, call),
+                None => self.by_member(call),
+            },
+        }
+    }
+
+    fn login(&self, call: Incoming) -> Served {
+        let ca = self.ca.is_open().then(|| self.ca.clone());
+        login::serve(call, self.local.state(), self.gateway.get().cloned(), ca)
+    }
+
+    fn member_settings(&self, call: Incoming) -> Served {
+        let local = self.local.state();
+        let stations = self.stations.get().and_then(Weak::upgrade);
+        self.settings.serve(call, &local, |new, revision| async move {
+            match stations {
+                Some(directory) => Box::pin(directory.check_push(&new, revision.as_ref())).await,
+                None => Vec::new(),
+            }
+        })
+    }
+
+    fn share_models(&self, call: Incoming) -> Served {
+        match &self.pieces {
+            Some(pieces) => {
+                match self.stations.get().and_then(Weak::upgrade).filter(|_| changes_model(&call)) {
+                    Some(directory) => {
+                        standby::changes::serve_model_change(directory, Arc::clone(pieces), call)
+                    }
+                    None => pieces.serve(call),
+                }
+            }
+            None => {
+                let text = "this member does not share its models (node.share); try another member";
+                refuse(call, &Fault::new(FaultCode::ModelNotFound, text))
+            }
+        }
+    }
+
+    fn jobs(&self, call: Incoming) -> Served {
+        match self.gateway.get() {
+            Some(gateway) => self.by_gateway(gateway, call),
+            None => {
+                let text = "this member has no gateway, and so keeps no jobs: try a member with a gateway";
+                refuse(call, &Fault::new(FaultCode::Unreachable, text))
+            }
+        }
+    }
+
+    fn by_records(&self, call: Incoming) -> Served {
+        match self.records.get().and_then(Weak::upgrade) {
+            Some(directory) => records::serve(directory, call),
+            None => refuse(call, &Fault::new(FaultCode::Unreachable, "this member has no running gateway")),
+        }
+    }
+
+    fn by_keepers(&self, call: Incoming) -> Served {
+        match self.keepers.get().and_then(Weak::upgrade) {
+            Some(keepers) => keepers.serve(call),
+            None => refuse(call, &starting()),
+        }
+    }
+
+    fn by_stations(&self, call: Incoming) -> Served {
+        match self.stations.get().and_then(Weak::upgrade) {
+            Some(directory) if call.method == roles::STATIONS_CAMERA => {
+                stations::cameras::serve(directory, call)
+            }
+            Some(directory) if call.method == roles::STATIONS_SWITCH => {
+                standby::switch::serve(directory, call)
+            }
+            Some(directory) => stations::serve(directory, call),
+            None => refuse(call, &starting()),
+        }
+    }
+
+    /// What only a gateway serves, whoever calls.
+    fn by_gateway_only(&self, call: Incoming) -> Served {
+        match self.gateway.get() {
+            Some(gateway) => self.by_gateway(gateway, call),
+            None => refuse(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
         }
     }
 
