@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import signal
 
 from cameras import LOGIN, WebCamera
@@ -25,6 +26,11 @@ SLOWDOWN = 4
 
 def other(name):
     return MEMBERS[1 - MEMBERS.index(name)]
+
+
+def metric(member, name):
+    text = member.wait_until(lambda: member.fetch("/metrics")).body.decode()
+    return [float(value) for value in re.findall(rf'^lineside_station_{name}{{station="{NAME}"}} (\S+)$', text, re.M)]
 
 
 class Pair(Site):

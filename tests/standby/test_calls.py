@@ -1,13 +1,15 @@
 """A station that calls trigger, where no PLC chooses the active member."""
 
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cameras import PASSWORD, SECRET, USER
+from harness import TIMEOUT_S
 from harness.engineer import Engineer
 from line import serves, verdict
-from pair import MEMBERS, NAME, other
-from parts import Part
+from pair import MEMBERS, NAME, metric, other
+from parts import RECIPES, Part
 from records import Records  # type: ignore[attr-defined]  # To mypy it is the crate's folder.
 
 pytestmark = pytest.mark.full
@@ -33,11 +35,13 @@ def can_inspect(pair, name, model):
     return serves(pair.members[name], name, [model]) and row.get("model") == model and row.get("camera", {}).get("up")
 
 
-def inspect(pair, gateway, number, recipe=1):
+def inspect(pair, gateway, number, recipe=1, headers=None):
     """One call, which has to give the right verdict."""
     part = Part(number, is_bad=number % 2 == 1)
     pair.show(part)
-    assert verdict(gateway.call(TRIGGER, {"part": number})) == part.verdict_by(recipe)
+    response = gateway.post(TRIGGER, {"part": number}, headers)
+    assert response.status == 200, response
+    assert verdict(response.json()) == part.verdict_by(recipe)
 
 
 def test_calls_during_a_switch_all_get_their_verdicts_and_are_one_list_of_parts(pair):
@@ -111,3 +115,40 @@ def test_the_standby_has_the_camera_s_password_and_needs_no_ca_host(pair):
     pair.wait_until(lambda: pair.active("weld") == "weld")
     inspect(pair, pair.weld, 1)
     assert all(SECRET not in member.log_file.read_text() for member in [pair.press, pair.weld])
+
+
+def test_an_undone_change_stays_undone_after_a_takeover_with_required_keys_and_rate_limits(pair):
+    press, weld, numbers, burst = pair.press, pair.weld, itertools.count(), 20
+    line, stranger = {"X-Api-Key": press.command("keys", "create", "--name", "line")["key"]}, {"X-Api-Key": "none"}
+    # The probes have a rate of their own.
+    operator = press.command("keys", "create", "--name", "anna", "--role", "operator", "--rate", "1000")
+    press.api_key = weld.api_key = operator["key"]
+    # No quota refills during the test. The model's would allow one part, if it applied to a station.
+    pair.push("press", f'[gateway]\nkeys = "required"\nburst = {burst}\nrate_per_second = 0.001\nmodel_rate_per_second = 0.001')
+    pair.wait_until(lambda: all(gateway.post(TRIGGER, {}, stranger).status == 401 for gateway in [press, weld]))
+    start(pair)
+    press.command("stations", "switch", NAME, "--to", "press")
+
+    def inspect_at_both(recipe):
+        pair.wait_until(lambda: can_inspect(pair, "press", RECIPES[recipe]))
+        assert pair.settle() == "press"
+        # The list has the active member's view. The standby must have heard of the change, too.
+        pair.wait_until(lambda: metric(weld, "standby_ready") == [1])
+        for gateway in [press, press, weld, weld]:
+            inspect(pair, gateway, next(numbers), recipe, line)
+
+    inspect_at_both(1)
+    pair.push("press", pair.table(deadline="20s", model="other"))
+    inspect_at_both(2)
+    press.command("config", "undo", timeout=3 * TIMEOUT_S)
+    inspect_at_both(1)
+
+    # It is the CA host, too. The first call waits for the takeover.
+    pair.lan.plug("press", False)
+    press.kill()
+    # Only the six calls at weld have used its quota, and no push has refilled it.
+    for _ in range(burst - 6):
+        inspect(pair, weld, next(numbers), 1, line)
+    assert [weld.post(TRIGGER, {}, key).status for key in [line, stranger]] == [429, 401]
+    inspect(pair, weld, next(numbers))
+    pair.wait_until(lambda: pair.active("weld") == "weld")

@@ -1,11 +1,10 @@
 """The line runs while the active member fails in each way."""
 
 import contextlib
-import re
 
 import pytest
 from controllers import FAMILIES
-from pair import MEMBERS, NAME, other
+from pair import MEMBERS, metric, other
 
 PARTS = 1000
 
@@ -46,11 +45,6 @@ def partition(pair, fault, attempts, parts):
         pair.wait_for_verdict(pair.settle())
     pair.convey(parts)
     pair.check()
-
-
-def metric(member, name):
-    text = member.wait_until(lambda: member.fetch("/metrics")).body.decode()
-    return [float(value) for value in re.findall(rf'^lineside_station_{name}{{station="{NAME}"}} (\S+)$', text, re.M)]
 
 
 def test_a_lost_camera_and_a_killed_member_cost_only_the_takeover_and_show_in_status(pair):
