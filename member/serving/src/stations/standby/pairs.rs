@@ -55,7 +55,7 @@ impl Pair {
         let own = &self.takeover.own;
         let Some(peer) = self.takeover.peer() else { return Some("it does not respond".to_owned()) };
         let (active, standby) = if peer.is_active && !own.is_active { (peer, own) } else { (own, peer) };
-        standby.obstacle(active.condition.hash)
+        standby.failover_obstacle(active.condition.hash)
     }
 
     /// Makes this member's status that of the pair.

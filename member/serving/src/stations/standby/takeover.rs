@@ -122,10 +122,19 @@ impl Heartbeat {
         match &self.condition.problem {
             _ if self.is_leaving => Some("it is shutting down".to_owned()),
             Some(problem) => Some(format!("it cannot inspect: {problem}")),
-            None => {
-                differs.then(|| "its models or settings differ from those of the active member".to_owned())
+            None if differs => {
+                Some("its models or settings differ from those of the active member".to_owned())
             }
+            None => None,
         }
+    }
+
+    /// Why it would not take over if the `active` member failed now. A planned switch can wait for the next heartbeat.
+    pub(super) fn failover_obstacle(&self, active: Option<u32>) -> Option<String> {
+        let is_unconfirmed = active.is_some() && !self.is_current;
+        self.obstacle(active).or_else(|| {
+            is_unconfirmed.then(|| "it has not yet confirmed the active member's settings".to_owned())
+        })
     }
 
     pub(super) fn is_ready(&self) -> bool {

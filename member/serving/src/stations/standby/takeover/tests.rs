@@ -118,6 +118,20 @@ fn standby_that_missed_a_change_takes_over_only_when_it_has_it() {
 }
 
 #[test]
+fn standby_is_ready_for_a_change_only_when_it_would_take_over() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    for condition in &mut pair.conditions {
+        condition.hash = Some(2);
+    }
+    pair.after(1);
+    assert!(pair.sides[WELD].own.failover_obstacle(Some(2)).unwrap().contains("not yet confirmed"));
+    pair.after(1);
+    assert_eq!(pair.sides[WELD].own.failover_obstacle(Some(2)), None);
+    pair.is_running[PRESS] = false;
+    assert_eq!(pair.after(10), [false, true]);
+}
+
+#[test]
 fn change_during_a_partition_counts_only_with_a_confirmation() {
     let mut pair = TestPair::start(Mode::Heartbeat);
     pair.is_linked = false;
