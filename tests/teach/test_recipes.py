@@ -3,6 +3,7 @@
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
 
 import pytest
 from harness import Member
@@ -72,15 +73,25 @@ def test_a_recipe_is_taught_reviewed_applied_and_restored_while_parts_run(tmp_pa
         press.teach(1, "plates", WIDE)
         engineer.call("teaching.publish", station="press", recipe=1)
         member.wait_for_models(["plates"])
-        first = {"1": {"model": "plates", "region": WIDE}, "2": {"model": "trays", "name": "Trays"}}
+        trays = {"model": "trays", "name": "Trays"}
+        first = {"1": {"model": "plates", "region": WIDE}, "2": trays}
+        # The two files that the camera gives of its part.
+        for _ in range(2):
+            with urlopen(press.table["camera"]) as shot:
+                assert engineer.send("POST", "/v1/teaching/press/images?label=good&recipe=2", shot.read()).status == 200
         before = press.apply(press.change(first, taught=press.teach(2, "trays", [])))
+        member.wait_until(lambda: press.trigger(2)["result"] == "OK", TIMEOUT_S)
+        member.wait_until(lambda: press.records("verdict=ok&model=trays"))
+        # An image that taught the line's version shows nothing about a change.
+        [same] = press.review(press.change(first | {"2": trays | {"version": 1, "threshold": 0.6}}))["recipes"]
+        assert same["compared"] == 0 < same["left_out"]
         camera.image = part(20, "stain")
         member.wait_until(lambda: press.trigger(1)["result"] == "NOK", TIMEOUT_S)
         [stained] = member.wait_until(lambda: press.records("verdict=nok"))
 
         taught = press.teach(1, "plates", TIGHT)
         assert "whose region it does not fit" in engineer.error("teaching.publish", station="press", recipe=1, replace=True)
-        lenient = {"1": {"model": "plates", "region": TIGHT, "threshold": 0.99}, "2": first["2"] | {"version": 1}}
+        lenient = {"1": {"model": "plates", "region": TIGHT, "threshold": 0.99}, "2": trays | {"version": 1}}
         change = press.change(lenient, taught=taught)
         assert "not compared" in engineer.error("stations.apply", **change)
         review = press.review(change)
@@ -103,13 +114,14 @@ def test_a_recipe_is_taught_reviewed_applied_and_restored_while_parts_run(tmp_pa
                 after = press.apply(change | {"accept": True})
                 member.wait_until(lambda: len(press.records("verdict=ok&model=plates")) > 2)
                 # By the version that judged it, also when that is no longer loaded.
-                member.wait_until(lambda: member.fetch("/v2/models/plates").json()["versions"] == ["2"], TIMEOUT_S)
+                member.wait_until(lambda: engineer.send("GET", "/v2/models/plates").json()["versions"] == ["2"], TIMEOUT_S)
                 heatmap = engineer.send("GET", f"/v1/records/{stained['id']}/heatmap").json()
                 assert (heatmap["version"], heatmap["region"]) == ("1", WIDE)
                 oldest = press.history()[-1]
                 assert (oldest["lacks"], oldest["recipes"]["1"]["version"]) == ([], 1)
                 restore = press.change(oldest["settings"]["recipes"])
-                assert not press.review(restore)["needs_accept"]
+                review = press.review(restore)
+                assert (review["needs_accept"], review["warnings"]) == (False, [])
                 assert press.apply(restore)["2"] == before["2"]
             finally:
                 stop.set()

@@ -56,7 +56,9 @@ impl Commissioner {
         );
         let fetched =
             Box::pin(fetch).await.map_err(|error| Fault::new(FaultCode::Unreachable, error.to_string()))?;
-        let report = fetched.and_then(|mut fetched| fetched.files.remove(&format!("version/{REPORT_JSON}")));
+        let mut files = fetched.map(|fetched| fetched.files).unwrap_or_default();
+        // The command pushes it as a file of the version, and the web UI as one of the model.
+        let report = files.remove(&format!("version/{REPORT_JSON}")).or_else(|| files.remove(REPORT_JSON));
         let read = move || {
             let _kept_until_read = directory;
             report.map(|file| summary(model.as_str(), &file)).transpose()

@@ -121,6 +121,9 @@ pub fn taught_images(folder: &Path) -> Result<BTreeSet<String>, Error> {
         sha256: String,
     }
 
-    let Report { good, bad } = read_report::<Report>(&folder.join(REPORT_JSON))?.unwrap_or_default();
+    // The web UI pushes the report as a file of the model, not of its version.
+    let file = Some(folder.join(REPORT_JSON)).filter(|file| file.exists());
+    let file = file.unwrap_or_else(|| folder.with_file_name(REPORT_JSON));
+    let Report { good, bad } = read_report::<Report>(&file)?.unwrap_or_default();
     Ok(good.into_iter().chain(bad).map(|image| image.sha256).collect())
 }
