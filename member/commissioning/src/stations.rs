@@ -14,7 +14,10 @@ use lineside_gateway::{
     commissioning::{CameraFailure, Engineer, Removal, Secret, StationChange},
     stations::StationBackend as _,
 };
-use lineside_member_config::draft::{self, Draft, FileChange, Keys};
+use lineside_member_config::{
+    draft::{self, Draft, FileChange, Keys},
+    recipes::serving,
+};
 use lineside_member_control::{
     authority::ca_worker::CaHandle,
     pushed_settings::{SettingsRpc, push::SettingsPush},
@@ -29,7 +32,7 @@ use lineside_member_serving::{
     },
 };
 use lineside_mesh::{CallFailure, Destination, Outbound};
-use lineside_station::StationConfig;
+use lineside_station::{Recipe, StationConfig};
 use lineside_wire::{Fault, FaultCode, MemberRow, SettingsRevision, SettingsStep, decode_part};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -278,8 +281,11 @@ impl Stations {
     /// What would keep the station from giving verdicts, or make them doubtful.
     pub(super) fn warnings(&self, config: &StationConfig) -> Vec<String> {
         let roster = self.directory.cluster_state.roster();
-        let mut warnings =
-            problems::of_models(config, roster.models(), |name| self.shared.routing.covers(name));
+        // Its nodes load an earlier version once a recipe names it. One that they do not have is a blocker.
+        let is_served = |name: &str| serving(&Recipe::of(name), roster.models()).is_some();
+        let mut warnings = problems::of_models(config, roster.models(), |name| {
+            is_served(name) || self.shared.routing.covers(name)
+        });
         warnings.extend(problems::changed_regions(config, roster.models()));
         warnings
     }
