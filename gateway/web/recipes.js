@@ -21,7 +21,7 @@ export const recipeTitle = (number, { name, model }, isNumbered = Number(number)
 export const regionText = (region) => region?.join(", ") ?? t.wholeImage;
 
 /** What a recipe fixes beside its model. @param {Recipe} recipe */
-export const recipeSummary = ({ version, threshold }) => [`${t.version} ${version ?? t.newestVersion}`, threshold && `${t.threshold} ${score(threshold)}`].filter(Boolean).join(" · ");
+export const recipeSummary = ({ version, threshold }) => [version ? `${t.version} ${version}` : `${t.version}: ${t.newestVersion}`, threshold && `${t.threshold} ${score(threshold)}`].filter(Boolean).join(" · ");
 
 /** @param {string} model @returns {Use[]} */
 export function recipesUsing(model) {

@@ -97,8 +97,8 @@ const memberTag = (member) => [h("span", { title: `${t.recordedOn} ${member}` },
 /** A part in a gallery. @param {PartRecord} record @param {Query} filters @param {boolean} [isNarrow] @param {Selection} [selection] @param {boolean} [hasMember] */
 export function tile(record, filters, isNarrow = false, selection, hasMember = false) {
   const { id, verdict, correction, part, time_ms, prediction, station, model, member } = record;
-  const found = causes(record);
-  // There is room for one score at most.
+  // There is room for one score at most, and for no threshold.
+  const found = causes(record).map((text) => text.replace(/ \([^()]+ \d+[.,]\d+\)$/, ""));
   const names = found.length > 1 || isNarrow ? [...new Set(found.map((text) => text.replace(/ -?\d+[.,]\d{3}$/, "")))] : found;
   const cause = names.join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
   return h(

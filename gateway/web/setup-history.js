@@ -38,14 +38,18 @@ function entry(draft, { revision, time, author, changes, settings, recipes, lack
   };
   const canRestore = settings && !isCurrent && lacks.every(({ code }) => code !== "version_missing");
   const id = `restore ${revision}`;
-  const contents = Object.entries(recipes).map(([number, recipe]) => h("li", null, h("b", null, recipeTitle(number, recipe)), ` ${recipe.model} · ${recipeSummary(recipe)} · ${t.region} ${regionText(recipe.region)} `, h("code", null, recipe.revision)));
+  const contents = Object.entries(recipes).map(([number, recipe]) => {
+    // Without a name, the title is the model already.
+    const facts = [recipe.name && recipe.model, recipeSummary(recipe), `${t.region}: ${regionText(recipe.region)}`].filter(Boolean);
+    return h("li", null, h("b", null, recipeTitle(number, recipe, Boolean(settings?.recipes))), ` · ${facts.join(" · ")} · `, h("code", null, recipe.revision));
+  });
   return h(
     "li",
     { key: revision, class: "panel fields" },
     h(
       "div",
       { class: "toolbar" },
-      h("h2", null, time ? dateTime(Date.parse(time)) : revision, author && h("small", null, ` ${author}`)),
+      h("h2", null, time ? dateTime(Date.parse(time)) : revision, author && h("small", { class: "below" }, author)),
       isCurrent && state("idle", t.currentRevision),
       canRestore && (isApplied(draft) ? h("button", { class: "quiet", onclick: restore }, t.restore) : confirmButton(id, t.restore)),
     ),
