@@ -46,13 +46,13 @@ async function changeLine(t) {
   await cluster.accepts("press", key);
 
   async function call(method, params) {
-    const { result, error } = await cluster.call(method, { ...(method !== "stations.list" && { station: STATION }), ...params }, key);
+    const { result, error } = await cluster.call(method, { ...(!["stations.list", "stations.apply"].includes(method) && { station: STATION }), ...params }, key);
     assert.equal(error, undefined, method);
     return result;
   }
   async function http(path, body) {
     const response = await fetch(cluster.http("press") + path, { method: body ? "POST" : "GET", headers: { "X-Api-Key": key, "Content-Type": "application/octet-stream" }, body });
-    assert.ok(response.ok, `${path}: ${response.status}`);
+    if (!response.ok) assert.fail(`${path}: ${response.status} ${await response.text()}`);
     return response.json();
   }
   const station = async () => (await call("stations.list")).stations[0];
@@ -104,7 +104,7 @@ async function changeLine(t) {
   }
 
   // The line of the first week, by the calls of the wizard: one product, and a PLC that knows no recipes.
-  for (const path of goodPlates(0)) await http(`/v1/teaching/${STATION}/images?label=good`, readFileSync(path));
+  for (const path of goodPlates(5)) await http(`/v1/teaching/${STATION}/images?label=good`, readFileSync(path));
   await call("teaching.start", { model: "plates", size: 112 });
   let taught;
   for (const end = Date.now() + TEACHING_MS; !taught; await pause(PART_MS)) {
@@ -201,7 +201,8 @@ async function changeLine(t) {
   belt.isRestarting = false;
   await go(page, `setup/${STATION}?step=teach&recipe=0`);
   await page.getByText("A restart ended the last teaching run").waitFor();
-  expected(/net::ERR_|WebSocket|status of 50[23]/);
+  // The images that were only in memory are gone.
+  expected(/net::ERR_|WebSocket|status of 50[23]|status of 404 .*\/image$/);
 
   // A threshold at which every part passes.
   await page.locator(".recipe select").selectOption("2");

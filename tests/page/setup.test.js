@@ -219,6 +219,7 @@ test("the applied station gives its verdicts to the PLC", async () => {
   await page.keyboard.press("Escape");
   await page.locator(".stage").waitFor({ state: "detached" });
   await page.keyboard.press("Escape");
+  await page.locator("dialog").waitFor({ state: "detached" });
 });
 
 test("a changed region warns until the model is taught again, and the password is not asked for", async () => {

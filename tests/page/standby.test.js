@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, keyOf, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, confirmReview, expected, faults, go, keyOf, open, shot } from "./browser.js";
 import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const MODEL = "surface-defects";
@@ -46,7 +46,9 @@ test("an engineer chooses a standby, and sees both blocks of a PLC's registers",
   await page.getByRole("row", { name: /4 \(40005\)\s*44 \(40045\)\s*Selected/ }).waitFor();
   await page.getByLabel("Trigger").selectOption("call");
   await go(page, "setup/belt?step=review");
+  await page.getByText("All settings").click();
   await page.getByText('standby = "weld"').waitFor();
+  await confirmReview(page);
   await page.locator('button[aria-disabled="false"]', { hasText: "Apply" }).click();
   await until("it is applied", async () => (await cluster.call("stations.list")).result.stations[0].standby?.ready);
   await go(page, "stations/belt");

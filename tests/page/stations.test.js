@@ -52,7 +52,8 @@ test("a station's page shows what its camera sees, and inspects a part", async (
   await page.locator(".measure", { hasText: /Sharpness\s*[\d.]+Limit/ }).waitFor();
   // The values are those of the whole image, as the limits are, and not those of a crop.
   assert.equal(await page.locator(".measure .state.good").count(), 3);
-  await page.getByText(/of at most 30 s/).waitFor();
+  await page.getByText(/^\S+ m?s of at most 30 s/).waitFor();
+  await page.getByText(/^p99 of recent parts \(1\): /).waitFor();
   await shot(page, "station");
 });
 
@@ -215,7 +216,6 @@ test("a recipe is copied and removed in the draft alone, and an earlier revision
   await tab.locator(".revisions > li").first().filter({ hasText: /anna.*Model: tray-inspection → surface-defects/ }).waitFor();
   await assertAccessible(tab, "history");
   await press("Restore", tab.locator(".revisions > li").last());
-  await press("Restore", tab.getByRole("group"));
   await confirmReview(tab);
   await press("Apply");
   await until("the earlier model", async () => (await inspect("restored"))?.model === "tray-inspection");
