@@ -1,4 +1,4 @@
-/** A running line is changed in Chromium, while its PLC inspects two parts a second. It teaches three times, so only the full run has it. */
+/** A running line is changed in Chromium, while its PLC inspects two parts a second. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { confirmReview, expected, faults, go, lookAt, open } from "./browser.js";
-import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { Cluster, OUT, ROOT, until } from "./cluster.js";
 import { NOK, OK, exposure, startPlc } from "./line.js";
 
 const STATION = "press-1";
@@ -23,9 +23,9 @@ const goodPlates = (first) => Array.from({ length: 10 }, (_, at) => sample(`ok-$
 const SCENES = ["ok-18", "crack-15", "ok-19", "stain-16"].map(sample);
 
 /** Longer than the station's deadline, so that only a station that is away loses a part. */
-const plc = IS_FULL && (await startPlc(15));
+const plc = await startPlc(15);
 
-if (IS_FULL) test("each part is judged by one revision, while the other product never changes", changeLine);
+test("each part is judged by one revision, while the other product never changes", changeLine);
 
 async function changeLine(t) {
   let scene = SCENES[0];
