@@ -178,7 +178,7 @@ released *args="":
     tests/released/run --binaries
     tests/ignored 'needs released binaries'
 
-# Packages in target/package: archive, .deb, wheel, container image, Compose file, Helm chart and the Python client's wheel.
+# Packages in target/package: archive, .deb, wheel, container images, Compose file, Helm chart and the Python client's wheel.
 # Arguments are of deploy/package/build, such as `--machine aarch64`.
 package *args="":
     deploy/package/build {{args}}
@@ -194,7 +194,8 @@ release:
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run --all
     BINARY=target/release/lineside tests/wasm/run
-    tests/release/run containers reproducible source arm
+    BINARY=target/release/lineside tests/containers/run
+    tests/release/run reproducible source arm
     {{ just_executable() }} bench gateway --instructions --check
 
 # The fuzz targets are a workspace of their own, with the product's versions of all dependencies.

@@ -1,6 +1,6 @@
 """Packs directories as the layers of a container image, without a daemon.
 
-    image.py VERSION ARCHITECTURE LEVEL FILE TREE...      for example: image.py 0.1.0 amd64 9 image.tar base lineside
+    image.py NAME VERSION ARCHITECTURE LEVEL FILE TREE...    for example: image.py lineside 0.1.0 amd64 9 image.tar base top
 
 FILE is a tar of an OCI image layout. Like that of `docker save`, it also has a manifest.json, which older engines need.
 All times are SOURCE_DATE_EPOCH.
@@ -18,8 +18,11 @@ import time
 from typing import Any
 
 # No registry answers for this name, so an engine that lacks the image cannot pull a stranger's.
-NAME = "localhost/lineside"
-MEDIA = "application/vnd.oci.image"
+REGISTRY = "localhost"
+# Docker's media types: the OCI's configuration has no health check, so Podman would drop it.
+MEDIA = "application/vnd.docker"
+INDEX = "application/vnd.oci.image.index.v1+json"
+MANIFEST = "distribution.manifest.v2+json"
 DATA = "/var/lib/lineside"
 # The user `lineside` of image-base. A number, so that Kubernetes can tell that it is not root.
 USER = 65532
@@ -67,7 +70,7 @@ class Layout:
                 archive.addfile(entry, io.BytesIO(data))
 
 
-def main(version: str, architecture: str, level: int, file: pathlib.Path, trees: list[pathlib.Path]) -> None:
+def main(name: str, version: str, architecture: str, level: int, file: pathlib.Path, trees: list[pathlib.Path]) -> None:
     """Writes the image, whose lowest layer is the first tree."""
     epoch = int(os.environ["SOURCE_DATE_EPOCH"])
     created = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(epoch))
@@ -75,7 +78,7 @@ def main(version: str, architecture: str, level: int, file: pathlib.Path, trees:
     for tree in trees:
         plain = layer(tree, epoch)
         diff_ids.append(digest(plain))
-        layers.append(layout.add("layer.v1.tar+gzip", gzip.compress(plain, level, mtime=0)))
+        layers.append(layout.add("image.rootfs.diff.tar.gzip", gzip.compress(plain, level, mtime=0)))
 
     about = {"title": "Lineside", "version": version, "licenses": "Apache-2.0"}
     platform = {"architecture": architecture, "os": "linux"}
@@ -86,12 +89,12 @@ def main(version: str, architecture: str, level: int, file: pathlib.Path, trees:
         "rootfs": {"type": "layers", "diff_ids": diff_ids},
         "history": [{"created": created, "created_by": f"deploy/package/build: {tree.name}"} for tree in trees],
     }
-    config = layout.add("config.v1+json", encode(settings))
-    manifest = {"schemaVersion": 2, "mediaType": f"{MEDIA}.manifest.v1+json", "config": config, "layers": layers}
-    reference = f"{NAME}:{version}"
+    config = layout.add("container.image.v1+json", encode(settings))
+    manifest = {"schemaVersion": 2, "mediaType": f"{MEDIA}.{MANIFEST}", "config": config, "layers": layers}
+    reference = f"{REGISTRY}/{name}:{version}"
     names = {"io.containerd.image.name": reference, "org.opencontainers.image.ref.name": reference}
-    listed = layout.add("manifest.v1+json", encode(manifest)) | {"platform": platform, "annotations": names}
-    layout.files["index.json"] = encode({"schemaVersion": 2, "mediaType": f"{MEDIA}.index.v1+json", "manifests": [listed]})
+    listed = layout.add(MANIFEST, encode(manifest)) | {"platform": platform, "annotations": names}
+    layout.files["index.json"] = encode({"schemaVersion": 2, "mediaType": INDEX, "manifests": [listed]})
     for_docker = {"Config": path_of(config), "RepoTags": [reference], "Layers": [path_of(each) for each in layers]}
     layout.files["manifest.json"] = encode([for_docker])
     layout.write(file, epoch)
@@ -132,4 +135,5 @@ def path_of(descriptor: dict[str, Any]) -> str:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2], int(sys.argv[3]), pathlib.Path(sys.argv[4]), [pathlib.Path(tree) for tree in sys.argv[5:]])
+    image_file, *layer_trees = map(pathlib.Path, sys.argv[5:])
+    main(sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4]), image_file, layer_trees)

@@ -7,7 +7,6 @@ import subprocess
 import sys
 
 import pytest
-from engine import output
 from harness import ROOT, Member, copy_models
 
 PACKAGES = pathlib.Path(os.environ["PACKAGES"])
@@ -27,6 +26,13 @@ CPU part\t: 0xd08
 CPU revision\t: 3
 
 """
+
+
+def output(*command: object) -> str:
+    """What a command prints that has to succeed."""
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, done
+    return done.stdout
 
 
 def package(pattern: str) -> pathlib.Path:

@@ -25,8 +25,8 @@ dataDirectory: /var/lib/lineside-pod
 
 httpPort: 8080
 
-# The ports of the stations' Modbus servers. One below 1024 adds the capability NET_BIND_SERVICE, which the image's binary
-# must have too: see docs/operations/containers.md.
+# The ports of the stations' Modbus servers. One below 1024 needs a setting of the node: see
+# docs/operations/containers.md. It also adds NET_BIND_SERVICE, for an image of your own whose binary has that capability.
 modbusPorts: []
 
 # HTTPS if the gateways have gateway.tls_only. Empty: HTTPS if `settings` has it. The chart cannot see pushed settings.
