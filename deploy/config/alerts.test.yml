@@ -200,6 +200,56 @@ tests:
         exp_samples:
           - { labels: '{alertname="LinesideStandbyNotReady", station="weld"}', value: 1 }
 
+  - name: one backup is fresh, one grows stale, and a member with records has none
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x90 }
+      - { series: 'lineside_records_store_up{instance="press"}', values: 1x90 }
+      - { series: 'lineside_backup_age_seconds{instance="press"}', values: 40000+60x90 }
+      - { series: 'lineside_backup_age_seconds{instance="weld"}', values: 93000+60x90 }
+      - { series: 'lineside_records_store_up{instance="paint"}', values: 1x90 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples: []
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="LinesideBackupStale", instance="weld"}', value: 1 }
+          - { labels: '{alertname="LinesideNoBackup", instance="paint"}', value: 1 }
+
+  - name: one of two CA hosts leaves, and later the other
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x120 }
+      - { series: 'lineside_members{instance="paint", state="alive"}', values: 3x39 2x39 1x40 }
+      - { series: 'lineside_members{instance="paint", state="left"}', values: 0x39 1x39 2x40 }
+      - { series: 'lineside_ca_hosts{instance="paint"}', values: 2x39 1x39 0x40 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples:
+          - { labels: '{alertname="LinesideCaHostMissing"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 95m
+        exp_samples:
+          - { labels: '{alertname="LinesideNoCaHost"}', value: 1 }
+
+  - name: a single machine needs no second CA host
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x60 }
+      - { series: 'lineside_members{state="alive"}', values: 1x60 }
+      - { series: 'lineside_members{state="revoked"}', values: 1x60 }
+      - { series: 'lineside_ca_hosts', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []
+
   - name: the NOK share jumps at one of two gateways, another falls to zero, and a station falls silent
     interval: 1m
     input_series:

@@ -209,6 +209,43 @@ groups:
           summary: "{{ $labels.name }} cannot read its {{ $labels.about }}"
           description: "Why: lineside status"
 
+      # Two backups in a row are missing at the default interval. Raise this with backup.interval.
+      - alert: LinesideBackupStale
+        expr: lineside_backup_age_seconds > 26 * 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          description: "Why: lineside status"
+
+      # A member that has never had a backup exports no age. A replacement without its schedule is such a one.
+      - alert: LinesideNoBackup
+        expr: lineside_records_store_up unless on (job, instance) lineside_backup_age_seconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps records and has no backup"
+          description: "Set backup.directory there."
+
+      # Also a cluster of several members that has never had a second one.
+      - alert: LinesideCaHostMissing
+        expr: |
+          max(lineside_ca_hosts) == 1
+            and max(sum by (instance) (lineside_members{state!="revoked"})) > 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Only one CA host is running"
+          description: "Start the other one, or add one: lineside certs add-host NAME"
+
+      - alert: LinesideNoCaHost
+        expr: max(lineside_ca_hosts) == 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "No CA host is running, so certificates start to expire within a week"
+          description: "Start one, or replace it from its backup: lineside restore"
+
       - alert: LinesideCertificateNotRenewed
         expr: lineside_certificate_expiry_seconds < 3.5 * 86400
         for: 10m

@@ -580,9 +580,10 @@ testOutsidePlant("a page of a listed origin streams a chat, and one of another o
 });
 
 test("the dashboard and the alerts ask for metrics that there are", async () => {
-  // This cluster has no station. The reference is generated from a member that runs one.
-  const ofStations = readFileSync(join(ROOT, "docs/reference/metrics.md"), "utf8").match(/lineside_station_\w+/g);
-  const there = (await (await fetch(`${cluster.http("press")}/metrics`)).text()) + ofStations.join("\n");
+  // This cluster has no station and no backup. The reference is generated from a member that has them.
+  const reference = readFileSync(join(ROOT, "docs/reference/metrics.md"), "utf8");
+  const optional = reference.match(/lineside_(station|records|backup)_\w+/g);
+  const there = (await (await fetch(`${cluster.http("press")}/metrics`)).text()) + optional.join("\n");
   for (const file of ["deploy/config/grafana.json", "deploy/config/alerts.yml"]) {
     const named = readFileSync(join(ROOT, file), "utf8").match(/lineside_\w+/g) ?? [];
     // Only a gateway with HTTPS has a certificate for it.

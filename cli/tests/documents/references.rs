@@ -23,7 +23,7 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
     ("members", "degraded diagnostics member node_ clock_ gossip_ discovery_ backup_"),
-    ("certificates", "certificate_ web_certificate_ trust_"),
+    ("certificates", "ca_ certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
     ("stations", "station_"),
     ("quality", "part quality_"),

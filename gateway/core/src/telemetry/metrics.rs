@@ -309,6 +309,7 @@ mod tests {
             "lineside_infer_attempts_total 3",
             "lineside_failovers_total 2",
             "lineside_members{state=\"suspect\"} 0",
+            "lineside_ca_hosts 0",
             "lineside_tries_total{why=\"first\"} 9",
             "lineside_tries_total{why=\"hedge\"} 4",
             "lineside_tries_refused_total 6",

@@ -126,6 +126,11 @@ impl Collector for Snapshot {
             let count = self.members.iter().filter(|member| member.state == state).count();
             gauge(count).encode(family.encode_family(&[("state", state)])?)?;
         }
+        let present = self.members.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+        let ca_hosts = present.filter_map(|row| row.member.as_ref()).filter(|member| member.authority);
+        let help = "Running members that can sign with the CA key";
+        let metric = encoder.encode_descriptor("lineside_ca_hosts", help, None, MetricType::Gauge)?;
+        gauge(ca_hosts.count()).encode(metric)?;
         let help = "Model versions being served";
         let metric = encoder.encode_descriptor("lineside_models_ready", help, None, MetricType::Gauge)?;
         gauge(self.models_ready).encode(metric)?;
