@@ -12,12 +12,10 @@ from harness import ROOT
 from harness.lan import Lan
 from harness.virtual_ip import Keepalived
 from hub import mirror
-from steps import ANY, DEFAULT_MACHINE, Command, Directive, File, Step, parse
+from steps import DEFAULT_MACHINE, Command, Directive, File, Step, completed, parse
 from terminal import Terminal
 
 SCREENSHOTS = ROOT / "target/manual"
-# Such as a join token: a word of which a page shows only the beginning.
-ABBREVIATED = re.compile(rf"([^\s'\"=]+){ANY}")
 
 
 def steps_of(page: Path) -> list[Step]:
@@ -51,7 +49,7 @@ class Reader:
                     while unsaved:
                         self.terminal(machine).save(unsaved.pop(0))
                     print(f"\n{machine}$ {text}", flush=True)
-                    output = self.terminal(machine).run(replace(step, text=self.completed(text)))
+                    output = self.terminal(machine).run(replace(step, text=completed(text, self.outputs)))
                     self.outputs.append(output)
                     print(output, end="", flush=True)
                 case Directive("needs", packages):
@@ -64,14 +62,6 @@ class Reader:
                         self.lan.cleanup.enter_context(Keepalived(self.lan, machine, self.directory, configuration))
                 case Directive("screenshot", argument):
                     self.screenshot(*argument.split(maxsplit=2))
-
-    def completed(self, text: str) -> str:
-        def complete(word: re.Match[str]) -> str:
-            found = re.findall(rf"{re.escape(word[1])}[^\s'\",]+", "\n".join(self.outputs))
-            assert found, f"no output so far has {word[0]}"
-            return str(found[-1])
-
-        return ABBREVIATED.sub(complete, text)
 
     def screenshot(self, file: str, view: str, text: str) -> None:
         """Opens the latest login link, and goes to a view of the web UI."""

@@ -7,11 +7,13 @@ from typing import Any
 
 ANY = "…"
 DEFAULT_MACHINE = "press"
-DIRECTIVES = "continues|needs|plug|unplug|keepalived|screenshot"
+DIRECTIVES = "continues|needs|plug|unplug|keepalived|screenshot|copy"
 BLOCK_OR_DIRECTIVE = re.compile(rf"^```(\w*)\n(.*?)^```$|^<!-- ({DIRECTIVES}): (.*?) -->$", re.M | re.S)
 SAVED = re.compile(r"\b(as|to)\s+`([^`\s]*\.\w+)`:\n\n\Z")
 PROMPT = re.compile(r"([a-z]*)\$ (.*)")
 EXIT_CODE = re.compile(r"# exits with (\d+)$")
+# Such as a join token: a word of which a page shows only the beginning.
+ABBREVIATED = re.compile(rf"([^\s'\"=]+){ANY}")
 
 
 @dataclass(frozen=True)
@@ -90,6 +92,17 @@ def commands(block: str) -> list[Command]:
         else:
             raise ValueError(f"a console block holds output, which nothing compares: {line}")
     return [replace(each, exit_code=int(code[1])) if (code := EXIT_CODE.search(each.text)) else each for each in found]
+
+
+def completed(command: str, outputs: list[str]) -> str:
+    """Replaces each abbreviated word with the latest word of these outputs that begins so."""
+
+    def complete(word: re.Match[str]) -> str:
+        found = re.findall(rf"{re.escape(word[1])}[^\s'\",]+", "\n".join(outputs))
+        assert found, f"no output so far has {word[0]}"
+        return str(found[-1])
+
+    return ABBREVIATED.sub(complete, command)
 
 
 def matches(shown: str, actual: str) -> bool:

@@ -16,6 +16,8 @@ from steps import Command, Output
 MANUAL = ROOT / "docs"
 QUICKSTART = MANUAL / "start/quickstart.md"
 ENTRY_PAGES = [ROOT / "README.md", QUICKSTART]
+# It needs machines with systemd, so tests/package follows it.
+PRODUCTION = MANUAL / "operations/production.md"
 SETUP = [
     Command("press", "cp -r models/repository ~/lineside-models"),
     Command("press", "lineside up --models ~/lineside-models"),
@@ -35,7 +37,7 @@ def is_in_check(page):
 
 
 def pages():
-    manual = [page for page in sorted(MANUAL.rglob("*.md")) if page.parent.name != "tutorials"]
+    manual = [page for page in sorted(MANUAL.rglob("*.md")) if page.parent.name != "tutorials" and page != PRODUCTION]
     for page in [Path(name) for name in os.environ.get("PAGES", "").split()] or [ROOT / "README.md", *manual]:
         if "```console\n" in page.read_text():
             yield pytest.param(page, id=f"{page.parent.name}/{page.stem}", marks=[] if is_in_check(page) else [pytest.mark.full])

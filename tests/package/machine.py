@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import shutil
+import signal
 import subprocess
 
 from harness import fetch, wait_until
@@ -29,19 +30,29 @@ WANTS = "/etc/systemd/system/multi-user.target.wants"
 class Network:
     """A switch, on which this process has an address, too. Where `ssh` looks for machines are their process ids."""
 
-    def __init__(self, directory: pathlib.Path) -> None:
-        self.directory = directory
+    def __init__(self, directory: pathlib.Path, switch: str = "lan", subnet: str = "10.78.0") -> None:
+        self.directory, self.switch, self.subnet = directory, switch, subnet
         self.machines: list[Machine] = []
-        ip("link", "add", "lan", "type", "bridge")
-        ip("address", "add", "10.78.0.254/24", "dev", "lan")
-        ip("link", "set", "lan", "up")
+        pathlib.Path(os.environ["GROUP"], switch).mkdir()
+        ip("link", "add", switch, "type", "bridge", "mcast_snooping", "0")
+        ip("address", "add", f"{subnet}.254/24", "dev", switch)
+        ip("link", "set", switch, "up")
 
-    def machine(self, name: str) -> "Machine":
-        """One more, which has just started."""
-        machine = Machine(name, f"10.78.0.{len(self.machines) + 1}")
+    def machine(self, name: str, host: int | None = None) -> "Machine":
+        """One more, which has just started. `host` is the last byte of its address."""
+        machine = Machine(name, f"{self.subnet}.{host or len(self.machines) + 1}", self.switch)
         self.machines.append(machine)
         self.directory.joinpath(name).write_text(str(machine.pid))
         return machine
+
+    def plug(self, name: str, is_plugged: bool) -> None:
+        """Puts a machine's cable in, or pulls it."""
+        ip("link", "set", f"{self.switch}-{name}", "up" if is_plugged else "down")
+
+    def close(self) -> None:
+        """Cuts the power of all machines."""
+        for machine in self.machines:
+            os.kill(machine.pid, signal.SIGKILL)
 
     def rollout(self, *arguments: object) -> subprocess.CompletedProcess[str]:
         """The script with this network's machines behind `ssh`."""
@@ -52,17 +63,17 @@ class Network:
 class Machine:
     """A machine that can be told commands, as root."""
 
-    def __init__(self, name: str, address: str) -> None:
+    def __init__(self, name: str, address: str, switch: str) -> None:
         self.name, self.address = name, address
-        booting = subprocess.Popen([HERE / "boot", os.environ["GROUP"], name])
+        booting = subprocess.Popen([HERE / "boot", pathlib.Path(os.environ["GROUP"], switch), name])
         command = pathlib.Path(f"/proc/{booting.pid}/comm")
         children = pathlib.Path(f"/proc/{booting.pid}/task/{booting.pid}/children")
         # Before it becomes `unshare`, the script has short-lived children of its own.
         wait_until(lambda: command.read_text() == "unshare\n" and children.read_text().strip())
         self.pid = int(children.read_text())
         wait_until(lambda: self.tries("systemctl is-active machine.target"))
-        ip("link", "add", "eth0", "netns", str(self.pid), "type", "veth", "peer", "name", f"to-{name}")
-        ip("link", "set", f"to-{name}", "master", "lan", "up")
+        ip("link", "add", "eth0", "netns", str(self.pid), "type", "veth", "peer", "name", f"{switch}-{name}")
+        ip("link", "set", f"{switch}-{name}", "master", switch, "up")
         self.run(f"ip address add {address}/24 dev eth0 && ip link set eth0 up")
         self.before = self.changes()
 
