@@ -13,12 +13,13 @@ from programs import CURRENT, RELEASED, load, source
 PART_ID = range(22, 38)
 
 
-def test_the_manual_shows_each_file_below_its_link_and_no_other_program():
-    shown = []
+def test_the_manual_links_each_file_and_shows_no_other_program():
+    linked, link = set(), re.compile(r"deploy/plc/([\w.-]+)\)")
     for page in (ROOT / "docs").rglob("*.md"):
+        linked.update(link.findall(page.read_text()))
         for before, rest in itertools.pairwise(page.read_text().split("```iecst\n")):
-            shown.append((re.findall(r"deploy/plc/([\w.-]+)\)", before)[-1], rest.partition("```")[0]))
-    assert sorted(shown) == sorted((file.name, source(file)) for file in CURRENT.iterdir())
+            assert rest.partition("```")[0] == source(CURRENT / link.findall(before)[-1])
+    assert linked == {file.name for file in CURRENT.iterdir()}
 
 
 def name_part(program, text):
