@@ -22,7 +22,7 @@ const METHODS: &str = include_str!("../src/method.rs");
 const ROLES: &str = include_str!("../../../certs/src/roles.rs");
 const CLOSE_CODES: &str = include_str!("../../mesh/src/error.rs");
 
-/// A `hex` block of [`FRAMES`], and the document's `json` block of the same name.
+/// A `hex` block of [`FRAMES`], and the `json` block of the same name there or in the document.
 struct Example {
     name: &'static str,
     bytes: Vec<u8>,
@@ -214,7 +214,8 @@ fn examples() -> Vec<Example> {
         let bytes =
             bytes.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_else(|_| panic!("{name}: {pair}")));
         let fence = format!("\n```json {name}\n");
-        let (_, says) = DOCUMENT.split_once(&fence).unwrap_or_else(|| panic!("{name} has no json block"));
+        let decoded = DOCUMENT.split_once(&fence).or_else(|| FRAMES.split_once(&fence));
+        let (_, says) = decoded.unwrap_or_else(|| panic!("{name} has no json block"));
         let (says, _) = says.split_once("\n```\n").expect("a json block ends");
         let says = serde_json::from_str(says).unwrap_or_else(|error| panic!("{name}: {error}"));
         examples.push(Example { name, bytes: bytes.collect(), says });
