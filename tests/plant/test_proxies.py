@@ -170,6 +170,6 @@ def test_the_local_only_mark_passes_and_forged_headers_of_a_proxy_do_not(tmp_pat
 @pytest.mark.parametrize(("file", "name"), [("nginx.conf", r"\w+_read_timeout"), ("haproxy.cfg", "timeout (?:client|server)")])
 def test_a_proxy_waits_longer_than_the_gateway_can(file, name):
     settings = (ROOT / "docs/reference/settings.md").read_text()
-    [hours] = re.findall(r"^- `gateway\.deadline_max` = .*(?:\n .*)*?\s(\d+)h,", settings, re.MULTILINE)
+    [hours] = re.findall(r"^- `gateway\.deadline_max` = .*(?:\n .*)*?\s(\d+)h\.", settings, re.MULTILINE)
     minutes = re.findall(rf"^ *{name} (\d+)m", (ROOT / "deploy/config" / file).read_text(), re.MULTILINE)
     assert len(minutes) == 2 and min(map(int, minutes)) > 60 * int(hours)

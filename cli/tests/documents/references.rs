@@ -31,6 +31,22 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("upstreams", "upstream_ route_"),
 ];
 
+/// Allowed values that a setting's meaning implies.
+const OBVIOUS_VALUES: &[&str] = &[
+    "true or false",
+    "the path of a file",
+    "a directory",
+    "a name",
+    "the name of a model",
+    "the name of a queue",
+    "the name of a stream",
+    "the name of a group",
+    "a name of 1 to 48 letters, digits, '-', '_' or '.'",
+];
+
+/// Kinds of value that a range's bounds show.
+const RANGE_KINDS: [&str; 3] = ["a whole number from ", "a duration from ", "a size from "];
+
 /// The lines of a page's generated blocks, by block name.
 type Blocks = BTreeMap<String, Vec<String>>;
 
@@ -46,7 +62,7 @@ fn settings_are_current() {
             comment.clear();
         } else if comment.last().is_some_and(|last| last.starts_with("Allowed: ")) {
             let (key, default) = line.split_once(" = ").expect("a key follows its allowed values");
-            let about = comment.join(" ").replace(" Allowed: true or false.", "");
+            let about = concise(&comment.join(" "), default);
             let item = format!("- `{section}.{key}` = `{default}`: {}", linked(about.trim()));
             blocks.entry(section.to_owned()).or_default().push(wrapped(&item));
             comment.clear();
@@ -55,6 +71,23 @@ fn settings_are_current() {
         }
     }
     check_page("docs/reference/settings.md", "", &blocks);
+}
+
+/// Leaves out of a setting's allowed values what its default, its meaning or the page's introduction already shows.
+fn concise(about: &str, default: &str) -> String {
+    let Some((meaning, allowed)) = about.rsplit_once(" Allowed: ") else { return about.to_owned() };
+    let allowed = allowed.trim_end_matches('.');
+    let allowed = allowed.strip_suffix(format!(", or {default}").as_str()).unwrap_or(allowed);
+    if OBVIOUS_VALUES.contains(&allowed) {
+        return meaning.to_owned();
+    }
+    let range = RANGE_KINDS.iter().find_map(|kind| allowed.strip_prefix(*kind));
+    let Some(range) = range.filter(|range| range.contains(" to ")) else {
+        return format!("{meaning} Allowed: {allowed}.");
+    };
+    let (bounds, example) = range.split_once(", for example \"").unwrap_or((range, ""));
+    let rest = example.split_once('"').map_or("", |(_, rest)| rest);
+    format!("{meaning} Allowed: {bounds}{rest}.")
 }
 
 #[test]
@@ -80,6 +113,13 @@ fn model_settings_are_current() {
                 blocks.entry(section.to_owned()).or_default().push(row);
             }
         }
+    }
+    // The page gives the keys that all text models share once.
+    let shared = blocks["rerank"][..4].to_vec();
+    for section in ["classify", "embed"] {
+        let rows = blocks.get_mut(section).expect("the sample has this section");
+        assert!(rows.starts_with(&shared), "[{section}] does not begin like [rerank]");
+        rows.retain(|row| !shared.contains(row));
     }
     check_page("docs/reference/model-toml.md", "| Key | Default | Meaning |\n|---|---|---|\n", &blocks);
 }
@@ -135,30 +175,30 @@ fn field_lists(fields: &[Field]) -> Vec<String> {
 #[test]
 fn commands_are_current() {
     let mut blocks = Blocks::new();
-    add_commands(&[], "", &mut blocks);
-    check_page("docs/reference/commands.md", "| Command | Purpose |\n|---|---|\n", &blocks);
+    for (group, name, purpose) in commands(&["--help"]) {
+        let subcommands: Vec<_> =
+            commands(&[name.as_str(), "--help"]).iter().map(|(_, name, _)| format!(" `{name}`")).collect();
+        blocks.entry(group).or_default().push(format!("| `{name}` | {purpose} |{} |", subcommands.join(",")));
+    }
+    check_page("docs/reference/commands.md", "| Command | Purpose | Subcommands |\n|---|---|---|\n", &blocks);
 }
 
-/// Adds the commands that the help of `parent` lists, and theirs, to their groups.
-fn add_commands(parent: &[&str], group: &str, blocks: &mut Blocks) {
-    let help = lineside(&[parent, &["--help"]].concat());
+/// The group, name and purpose of each command in the help that these arguments print.
+fn commands(arguments: &[&str]) -> Vec<(String, String, String)> {
+    let help = lineside(arguments);
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let listed: Vec<_> = listed.take_while(|line| line.is_empty() || line.starts_with(' ')).collect();
-    let mut group = group.to_owned();
+    let (mut group, mut found) = (String::new(), Vec::new());
     // A long description continues on lines that are indented further.
     for line in listed.join("\n").replace("\n   ", " ").lines() {
         let words: Vec<_> = line.split_whitespace().collect();
         match words[..] {
             [] | ["help", ..] => {}
             [heading] => group = heading.trim_end_matches(':').to_lowercase(),
-            [name, ..] => {
-                let path = [parent, &[name]].concat();
-                let row = format!("| `{}` | {} |", path.join(" "), words[1..].join(" "));
-                blocks.entry(group.clone()).or_default().push(row);
-                add_commands(&path, &group, blocks);
-            }
+            [name, ..] => found.push((group.clone(), name.to_owned(), words[1..].join(" "))),
         }
     }
+    found
 }
 
 #[test]
