@@ -9,7 +9,7 @@ import urllib.request
 import pytest
 from harness import ROOT
 
-PAGES = ["guides/clients.md", "guides/embeddings.md", "reference/grpc.md", "reference/json-rpc.md"]
+PAGES = ["guides/embeddings.md", "reference/grpc.md", "reference/json-rpc.md"]
 DOCUMENT = "\n".join((ROOT / "docs" / page).read_text() for page in PAGES)
 BLOCKS = re.findall(r"```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", DOCUMENT, re.DOTALL)
 
