@@ -222,23 +222,23 @@ sample-models:
 
 # Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, hop, generate, station, jobs, copies, failover, upstreams, members, chunks, address, teach, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
-    cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer
-    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "teach" { "tests/bench/peers/teach" } else if what == "station" { "tests/bench/peers/station" } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    cargo build --release -p lineside -p lineside-bench --features lineside-bench/tonic-peer
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "teach" { "tests/bench/peers/teach" } else if what == "station" { "tests/bench/peers/station" } else if what =~ '^(upstreams|members|chunks|address|hop)$' { "PYTHONPATH=tests/python python3 -B tests/bench/peers/" + what + ".py target/release/lineside" } else { "target/release/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":
-    cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer --config profile.dist.package.lineside.strip=false
-    target/dist/lineside-bench gateway --instructions --keep {{quote(dir)}}
+    cargo build --release -p lineside -p lineside-bench --features lineside-bench/tonic-peer --config profile.release.package.lineside.strip=false
+    target/release/lineside-bench gateway --instructions --keep {{quote(dir)}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.
 torture minutes="10" *args="":
-    cargo build --profile dist -p lineside
-    target/dist/lineside torture --minutes {{minutes}} {{args}}
+    cargo build --release -p lineside
+    target/release/lineside torture --minutes {{minutes}} {{args}}
 
 # More and more requests per second, one node killed on each step; arguments are of `lineside bench ladder`.
 ladder *args="":
-    cargo build --profile dist -p lineside
-    target/dist/lineside bench ladder {{args}}
+    cargo build --release -p lineside
+    target/release/lineside bench ladder {{args}}
 
 # Makes the gRPC code, which is committed, out of gateway/grpc/proto/open_inference.proto.
 grpc-code:

@@ -1,6 +1,6 @@
 """Where calls through a gateway and a node run and wait: `just bench hop`. Needs root, wrk and `just models squeezenet`.
 
-A build is a path, or a quoted command that ends with one, such as "taskset -c 0 target/dist/lineside".
+A build is a path, or a quoted command that ends with one, such as "taskset -c 0 target/release/lineside".
 """
 
 import argparse

@@ -192,7 +192,7 @@ def measure_openvino(home: Path, binary: Path, pairs: int) -> Iterator[Row]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--lineside", type=Path, default=ROOT / "target/dist/lineside", help="an optimised build")
+    parser.add_argument("--lineside", type=Path, default=ROOT / "target/release/lineside", help="an optimised build")
     parser.add_argument("--onnxruntime", type=Path, help="the library for Lineside; by default it is searched for")
     parser.add_argument("--only", choices=PARTS, action="append", help="can be given several times")
     parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds per case")
@@ -201,7 +201,7 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.pairs < 1:
         parser.error("--pairs must be at least 1")
     if not arguments.lineside.is_file():
-        parser.error(f"{arguments.lineside} is missing: build it with `cargo build --profile dist -p lineside`")
+        parser.error(f"{arguments.lineside} is missing: build it with `cargo build --release -p lineside`")
     return arguments
 
 

@@ -165,7 +165,7 @@ def idle_station(line: Member, plain: Member, rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=["neighbours"])
-    parser.add_argument("--lineside", type=Path, default=ROOT / "target/dist/lineside", help="the binary, such as a baseline")
+    parser.add_argument("--lineside", type=Path, default=ROOT / "target/release/lineside", help="the binary, such as a baseline")
     parser.add_argument("--parts", type=int, default=500, help="beside all neighbours; the other cases have two fifths")
     parser.add_argument("--pairs", type=int, default=5, help="rounds of each case")
     arguments = parser.parse_args()

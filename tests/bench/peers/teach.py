@@ -262,7 +262,7 @@ def against_release(binary: Path, home: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=ROOT / "target/dist/lineside")
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/release/lineside")
     parser.add_argument("--peer", default="wide_resnet50_2", help="PatchCore's backbone; empty for no peer")
     parser.add_argument("--only", choices=["cells", "parts", "assemblies", "cost", "one-part", "release"])
     arguments = parser.parse_args()

@@ -21,7 +21,7 @@ pub(crate) fn binary(named: Option<PathBuf>) -> anyhow::Result<PathBuf> {
         None => std::env::current_exe()?.with_file_name("lineside"),
     };
     if !path.exists() {
-        bail!("{} is not there: build it with `cargo build --profile dist -p lineside`", path.display());
+        bail!("{} is not there: build it with `cargo build --release -p lineside`", path.display());
     }
     Ok(path)
 }

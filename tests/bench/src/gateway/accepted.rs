@@ -1,4 +1,4 @@
-//! The accepted instruction counts of the `dist` profile, which keep later changes from slowing a request unnoticed.
+//! The accepted instruction counts of the `release` profile, which keep later changes from slowing a request unnoticed.
 
 use std::{collections::BTreeMap, env::consts::ARCH, fs, path::PathBuf};
 
