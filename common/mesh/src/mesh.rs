@@ -366,6 +366,11 @@ impl Mesh {
         if let Some(peer) = self.0.table.find_for(to) {
             return peer.send_gossip(packet);
         }
+        // Gossip keeps announcing itself to members that are down. The replacement of a revoked one often has its
+        // address, and would log a failed handshake each time.
+        if self.0.context.credentials.identity().trust().has_revoked(to.node) {
+            return;
+        }
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
             if let Ok(peer) = Inner::connect(&inner, to).await {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use lineside_certs::{Clock, Credentials, Lifetimes, Refusal, Subject, client_config};
-use lineside_mesh::{ALPN, CallFailure, CloseCode, DialError, Refuser, testing::Seen};
+use lineside_mesh::{ALPN, CallFailure, CloseCode, Destination, DialError, Refuser, testing::Seen};
 use lineside_testing::{PATIENCE, eventually, step_clock};
 use lineside_wire::{Empty, Greeting, PROTOCOL_VERSION, Role, method, wall_clock};
 use rustls::{
@@ -17,7 +17,7 @@ use rustls::{
     client::{ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue},
     pki_types::ServerName,
 };
-use tokio::time::timeout;
+use tokio::{net::UdpSocket, time::timeout};
 
 use super::test_cluster::{Member, Raw, TestCluster, close_code, end_of, hold, ping, raw_request};
 
@@ -73,6 +73,24 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
     assert!(out.to_string().contains("is not accepted here"), "{out}");
     assert!(weld.mesh.is_rejected_as_revoked() && !gateway.mesh.is_rejected_as_revoked());
     gateway.ping(&press).await;
+}
+
+#[tokio::test]
+async fn gossip_dials_no_revoked_member() {
+    let fixture = TestCluster::new();
+    let [press, weld, paint] = ["press", "weld", "paint"].map(|name| fixture.member(name));
+    fixture.revoke(weld.node());
+    fixture.publish(&[&press]);
+
+    let gossip_to = async |member: &Member| {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let to = Destination { node: member.node(), address: socket.local_addr().unwrap() };
+        press.mesh.send_gossip(to, "rumour".into());
+        socket
+    };
+    let (revoked, trusted) = (gossip_to(&weld).await, gossip_to(&paint).await);
+    timeout(PATIENCE, trusted.recv(&mut [0; 1500])).await.expect("a trusted member is dialled").unwrap();
+    assert!(revoked.into_std().unwrap().recv(&mut [0; 1500]).is_err());
 }
 
 #[tokio::test(start_paused = true)]
