@@ -117,6 +117,35 @@ def test_the_standby_has_the_camera_s_password_and_needs_no_ca_host(pair):
     assert all(SECRET not in member.log_file.read_text() for member in [pair.press, pair.weld])
 
 
+def test_the_loss_of_the_first_machine_during_an_apply_leaves_one_recipe_on_both(pair):
+    pair.add_web_camera(login="")
+    pair.press.command("certs", "add-host", "weld")
+    key = pair.press.command("keys", "create", "--name", "anna", "--role", "engineer")["key"]
+    settings = {"name": NAME, "member": "press", "standby": "weld", "model": "reader", "deadline": "20s"}
+    settings |= {"camera": pair.camera["url"], "camera_user": USER}
+    with pair.lan.inside("weld"), ThreadPoolExecutor(1) as threads:
+        engineer = Engineer(pair.weld, key)
+        engineer.apply(settings, password=PASSWORD)
+        pair.settle()
+        pair.press.command("stations", "switch", NAME, "--to", "press")
+        revision = engineer.call("stations.settings", station=NAME)["revision"]
+        change = {"settings": settings | {"model": "other"}, "revision": revision, "accept": True}
+        pair.wait_until(lambda: not engineer.call("stations.review", **change)["running"])
+
+        applied = threads.submit(engineer.rpc, "stations.apply", **change)
+        pair.wait_until(lambda: applied.done() or pair.station("press").get("model") == "other")
+        with pair.killed("press"):
+            response = applied.result()
+
+    [model] = pair.wait_until(lambda: len(models := {pair.station(at).get("model") for at in MEMBERS}) == 1 and models)
+    assert model == "other" or "error" in response, response
+    for number in range(2):
+        pair.wait_until(lambda: can_inspect(pair, pair.settle(), model))
+        active = pair.members[pair.settle()]
+        inspect(pair, active, number, recipe=2 if model == "other" else 1)
+        pair.switch(active.name)
+
+
 def test_an_undone_change_stays_undone_after_a_takeover_with_required_keys_and_rate_limits(pair):
     press, weld, numbers, burst = pair.press, pair.weld, itertools.count(), 20
     line, stranger = {"X-Api-Key": press.command("keys", "create", "--name", "line")["key"]}, {"X-Api-Key": "none"}
