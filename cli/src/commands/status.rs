@@ -162,7 +162,8 @@ impl Status {
     fn text(&self) -> String {
         let ClusterStatus { cluster, models_ready, models, in_flight, slots, .. } = self.numbers;
         let verdict = if self.degraded { "degraded" } else { "healthy" };
-        let gateways: Vec<_> = self.gateways.iter().map(|gateway| format!("http://{gateway}")).collect();
+        // No scheme: the member list does not say which gateways require HTTPS.
+        let gateways: Vec<_> = self.gateways.iter().map(SocketAddr::to_string).collect();
         let gateways = if gateways.is_empty() { "none".to_owned() } else { gateways.join(", ") };
         let authorities = if self.authorities.is_empty() {
             "no member has the CA key".to_owned()
@@ -230,7 +231,7 @@ mod tests {
         );
         assert!(
             text.ends_with(
-                "load     3 in flight, 4 slots\ngateways http://10.0.0.7:8080\nstations none\n\
+                "load     3 in flight, 4 slots\ngateways 10.0.0.7:8080\nstations none\n\
                  trust    list version 0, no member has the CA key\n"
             ),
             "{text}"
