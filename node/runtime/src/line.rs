@@ -3,6 +3,7 @@
 //! Nice values cannot do this, since a session serves both kinds of work and its thread cannot take one back.
 
 use std::{
+    cell::Cell,
     sync::{
         Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -24,6 +25,11 @@ const EXPECTED_FOR_MIN: Duration = Duration::from_secs(5);
 /// The longest gap between two parts of a line that runs. After a longer one it starts anew.
 const CYCLE_MAX: Duration = Duration::from_secs(60);
 
+thread_local! {
+    /// Until when this thread goes on beside inspections, after its last pause of the full length.
+    static RESUMED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
 /// Counts the cores that inspections have reserved. Without one, other work pays a single atomic load.
 #[derive(Debug)]
 pub struct LineGate {
@@ -40,8 +46,6 @@ pub struct LineGate {
 
 #[derive(Debug)]
 struct State {
-    /// Since when cores have been reserved without a gap.
-    since: Instant,
     /// Gaps so far.
     gaps: u64,
     paused: usize,
@@ -63,7 +67,7 @@ impl Default for LineGate {
             began,
             ended_us: AtomicU64::new(0),
             expected_for_us: AtomicU64::new(0),
-            state: Mutex::new(State { since: began, gaps: 0, paused: 0, pause_max: PAUSE_MAX }),
+            state: Mutex::new(State { gaps: 0, paused: 0, pause_max: PAUSE_MAX }),
             changed: Condvar::new(),
         }
     }
@@ -72,10 +76,9 @@ impl Default for LineGate {
 impl LineGate {
     /// Reserves cores for an inspection that runs. One that is queued must not: it may wait for paused work.
     pub fn reserve(&self, cores: usize) -> LinePermit<'_> {
-        let mut state = self.lock();
+        let _state = self.lock();
         if self.reserved.fetch_add(cores, Ordering::AcqRel) == 0 {
-            state.since = Instant::now();
-            let gap = self.ended().map(|ended| state.since.saturating_duration_since(ended));
+            let gap = self.ended().map(|ended| ended.elapsed());
             let expected_for = next_expected_for(self.expected_for(), gap);
             self.expected_for_us.store(expected_for.as_micros() as u64, Ordering::Release);
         }
@@ -91,7 +94,7 @@ impl LineGate {
     ///
     /// `may_resume` runs under the gate's lock. Whoever changes its result calls [`Self::wake`].
     pub fn give_way(&self, mut may_resume: impl FnMut(usize) -> bool) -> Duration {
-        if self.reserved() == 0 {
+        if self.reserved() == 0 || RESUMED_UNTIL.get().is_some_and(|until| Instant::now() < until) {
             return Duration::ZERO;
         }
         let (begun, mut state) = (Instant::now(), self.lock());
@@ -99,10 +102,13 @@ impl LineGate {
         let gaps = state.gaps;
         state.paused += 1;
         while self.reserved() > 0 && state.gaps == gaps && !may_resume(self.reserved()) {
-            let Some(left) = pause_left(state.since.elapsed(), state.pause_max) else { break };
+            // Counted from the pause, not from the reservation: a part that this thread's last step has held up would
+            // otherwise be the first to meet its next one.
+            let left = state.pause_max.saturating_sub(begun.elapsed());
             let (next, wait) = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
             state = next;
             if wait.timed_out() {
+                RESUMED_UNTIL.set(Some(Instant::now() + RESUME_FOR));
                 break;
             }
         }
@@ -175,21 +181,26 @@ fn next_expected_for(before: Duration, gap: Option<Duration>) -> Duration {
     cycle.map_or(Duration::ZERO, |cycle| (cycle * 2).max(before * 7 / 8)).max(EXPECTED_FOR_MIN)
 }
 
-/// How much longer other work pauses after cores have been `reserved_for` so long. `None` while it is its turn.
-fn pause_left(reserved_for: Duration, pause_max: Duration) -> Option<Duration> {
-    let in_period = reserved_for.as_micros() % (pause_max + RESUME_FOR).as_micros();
-    pause_max.checked_sub(Duration::from_micros(in_period as u64)).filter(|left| !left.is_zero())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_line_without_gaps_leaves_other_work_a_turn_after_each_pause() {
-        let left = |ms| pause_left(Duration::from_millis(ms), PAUSE_MAX).map(|left| left.as_millis());
-        assert_eq!([0, 150, 200, 219].map(left), [Some(200), Some(50), None, None]);
-        assert_eq!([220, 419, 420].map(left), [Some(200), Some(1), None]);
+    #[tokio::test(start_paused = true)]
+    async fn a_line_without_gaps_leaves_other_work_a_turn_after_each_pause() {
+        let gate = LineGate::default();
+        gate.set_pause_max(Duration::from_millis(1));
+        let _permit = gate.reserve(2);
+        let pauses = || {
+            let mut has_paused = false;
+            gate.give_way(|_| {
+                has_paused = true;
+                false
+            });
+            has_paused
+        };
+        assert_eq!([pauses(), pauses()], [true, false]);
+        tokio::time::advance(RESUME_FOR).await;
+        assert_eq!([pauses(), pauses()], [true, false]);
     }
 
     #[test]
