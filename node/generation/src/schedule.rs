@@ -30,7 +30,7 @@ const CHUNK_FIRST: usize = 32;
 /// Tokens of a chunk while nobody answers. More are not faster, and each has logits for the whole vocabulary.
 const CHUNK_MAX: usize = 128;
 
-/// While a line runs, a chunk is this fraction of one beside answers: a part shares the cores with it until it ends.
+/// While a line runs, a chunk is this fraction of one beside answers: it must fit between two parts.
 const LINE_CHUNK_DIVISOR: usize = 4;
 
 /// Fewest tokens that are read in one run. ONNX Runtime attends to a single one by other code, which rounds otherwise: an answer

@@ -3,6 +3,7 @@
 mod chat;
 mod forms;
 mod growth;
+mod priority;
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -66,18 +67,33 @@ struct Toy {
     fails_in: Arc<AtomicUsize>,
     /// Who holds it keeps runs from ending.
     gate: Arc<tokio::sync::Mutex<()>>,
+    stopper: Arc<ToyStopper>,
 }
 
-struct NoStopper;
+/// Stops a run that is held.
+#[derive(Default)]
+struct ToyStopper {
+    has_held_run: AtomicBool,
+    is_stopped: AtomicBool,
+}
 
-impl Stopper for NoStopper {
-    fn stop(&self) {}
-    fn reset(&self) {}
+impl Stopper for ToyStopper {
+    fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+    }
+
+    fn reset(&self) {
+        self.is_stopped.store(false, Ordering::Release);
+    }
 }
 
 impl Toy {
     fn logits(&self, slots: std::ops::Range<usize>) -> Result<Logits, RunError> {
         while self.gate.try_lock().is_err() {
+            self.stopper.has_held_run.store(true, Ordering::Release);
+            if self.stopper.is_stopped.load(Ordering::Acquire) {
+                return Err(RunError::Stopped);
+            }
             thread::yield_now();
         }
         if self.fails_in.fetch_sub(1, Ordering::Relaxed) == 1 {
@@ -94,7 +110,7 @@ impl Decoder for Toy {
     }
 
     fn stopper(&self) -> Arc<dyn Stopper> {
-        Arc::new(NoStopper)
+        Arc::clone(&self.stopper) as _
     }
 
     fn prefill(&mut self, slot: usize, past: usize, tokens: &[u32]) -> Result<Logits, RunError> {
@@ -138,6 +154,7 @@ struct Line {
     generator: Generator,
     fails_in: Arc<AtomicUsize>,
     gate: Arc<tokio::sync::Mutex<()>>,
+    stopper: Arc<ToyStopper>,
 }
 
 impl Line {
@@ -167,19 +184,21 @@ impl Line {
         let info = DecoderInfo { capacity, token_bytes: 4, diagnostics: Vec::new() };
         let fails_in = Arc::new(AtomicUsize::new(0));
         let layout = capacity.usual();
-        let gate = Arc::default();
+        let (gate, stopper) = (Arc::default(), Arc::default());
         let toy = Toy {
             info,
             slots: vec![Vec::new(); layout.slots],
             layout,
             fails_in: Arc::clone(&fails_in),
             gate: Arc::clone(&gate),
+            stopper: Arc::clone(&stopper),
         };
         Self {
             generator: Generator::start(folder, Box::new(toy), &GeneratorConfig::new(PathBuf::new()))
                 .unwrap(),
             fails_in,
             gate,
+            stopper,
         }
     }
 

@@ -166,14 +166,47 @@ impl Worker {
         }
     }
 
+    /// Runs the model. An inspection preempts it: the threads of both spin, and on shared cores each waits for the other.
+    ///
+    /// A run is safe to repeat, because it writes to the KV cache only behind the tokens that it reads there.
+    fn run_decoder(
+        &mut self,
+        mut work: impl FnMut(&mut dyn Decoder) -> Result<Logits, RunError>,
+    ) -> Result<Logits, Fault> {
+        let stopper = self.decoder.stopper();
+        let mut attempt = || {
+            // The reset after a preemption also undoes the stop of an unload.
+            if self.closing.load(Ordering::Acquire) {
+                return Err(RunError::Stopped);
+            }
+            // A panic must not unwind through the gate, which would keep the stopper.
+            guarded(|| work(self.decoder.as_mut())).map_or_else(|panic| Ok(Err(panic)), |run| run.map(Ok))
+        };
+        let result = match self.answers.values().next() {
+            Some(Answer { line, .. }) => line.run_preemptible(&stopper, attempt),
+            None => attempt(),
+        };
+        match result {
+            Ok(Ok(logits)) => Ok(logits),
+            Ok(Err(panic)) => Err(Fault::new(FaultCode::Internal, format!("the backend panicked: {panic}"))),
+            Err(RunError::Stopped) => Err(closing()),
+            Err(error) => Err(failed(&error.to_string())),
+        }
+    }
+
     /// Reads a chunk of one prompt.
     fn prefill(&mut self) {
         if let Some(resize) = self.schedule.make_room() {
             self.decoder.resize(&resize);
         }
         let Some(chunk) = self.schedule.next_chunk() else { return };
-        let begun = Instant::now();
-        match run(|| self.decoder.prefill(chunk.slot, chunk.past, &chunk.tokens)) {
+        let mut begun = Instant::now();
+        let logits = self.run_decoder(|decoder| {
+            // Only the last attempt tells how long a chunk takes.
+            begun = Instant::now();
+            decoder.prefill(chunk.slot, chunk.past, &chunk.tokens)
+        });
+        match logits {
             Ok(mut logits) => {
                 self.schedule.was_read(&chunk, begun.elapsed());
                 if !chunk.is_last {
@@ -202,7 +235,7 @@ impl Worker {
         if ids.is_empty() {
             return;
         }
-        match run(|| self.decoder.step(&next)) {
+        match self.run_decoder(|decoder| decoder.step(&next)) {
             Ok(mut logits) => {
                 self.schedule.was_stepped();
                 for (id, logits) in ids.into_iter().zip(logits.slots()) {
@@ -304,16 +337,6 @@ fn told(logprobs: &[(u32, f32)], tokenizer: &TextTokenizer) -> Option<Logprobs> 
     };
     let (chosen, likeliest) = logprobs.split_first()?;
     Some(Logprobs { chosen: token(chosen), likeliest: likeliest.iter().map(token).collect() })
-}
-
-/// Runs the model.
-fn run(work: impl FnOnce() -> Result<Logits, RunError>) -> Result<Logits, Fault> {
-    match guarded(work) {
-        Ok(Ok(logits)) => Ok(logits),
-        Ok(Err(RunError::Stopped)) => Err(closing()),
-        Ok(Err(error)) => Err(failed(&error.to_string())),
-        Err(panic) => Err(Fault::new(FaultCode::Internal, format!("the backend panicked: {panic}"))),
-    }
 }
 
 fn failed(reason: &str) -> Fault {

@@ -2,11 +2,11 @@
 
 #![expect(clippy::unwrap_used, clippy::print_stdout, reason = "in a test a panic is the report")]
 
-use std::{path::PathBuf, sync::OnceLock};
+use std::{path::PathBuf, sync::OnceLock, time::Duration};
 
 use lineside_node_generation::{
     ChatMessage, FinishReason, GenerateRequest, GeneratedToken, Generation, GenerationResult, Generator,
-    GeneratorConfig, Prompt, TemplateOptions,
+    GeneratorConfig, Prompt, RunningGenerations, TemplateOptions,
 };
 use lineside_node_runtime::library;
 
@@ -98,6 +98,30 @@ async fn a_text_is_the_same_to_the_last_bit_whoever_else_is_served() {
             assert_eq!(all(ask(&alone, question)).await.0, written, "{question}, {how}");
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs published models"]
+async fn a_text_is_the_same_to_the_last_bit_when_parts_preempt_it() {
+    let (model, running) = (load(), RunningGenerations::default());
+    let request = || GenerateRequest {
+        prompt: chat("Why do ball bearings wear out?"),
+        max_tokens: Some(24),
+        logprobs: Some(5),
+        ..GenerateRequest::default()
+    };
+    // More often than a step ends, so that steps are stopped in different layers.
+    let parts = async {
+        for gap_ms in (1..8).cycle() {
+            tokio::time::sleep(Duration::from_millis(gap_ms)).await;
+            drop(running.line().reserve(1));
+        }
+    };
+    let preempted = tokio::select! {
+        (tokens, _) = all(model.generate_counted(request(), running.clone()).unwrap()) => tokens,
+        () = parts => unreachable!(),
+    };
+    assert_eq!(preempted, all(self::model().generate(request()).unwrap()).await.0);
 }
 
 #[tokio::test]

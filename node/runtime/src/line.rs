@@ -1,11 +1,13 @@
-//! Gives a node's cores to the inspection of a part: other work pauses between two of its runs, parts or steps.
+//! Gives a node's cores to the inspection of a part: other work pauses between two of its runs, parts or steps, and a
+//! generation's step is preempted.
 //!
 //! Nice values cannot do this, since a session serves both kinds of work and its thread cannot take one back.
 
 use std::{
     cell::Cell,
+    fmt,
     sync::{
-        Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -13,11 +15,16 @@ use std::{
 
 use tokio::time::Instant;
 
+use crate::backend::{RunError, Stopper};
+
 /// Longest pause of other work. Below the 250 ms after which a gateway may take a model for stuck.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// How long other work goes on after such a pause, so that a line without gaps leaves it about a tenth of the time.
 const RESUME_FOR: Duration = Duration::from_millis(20);
+
+/// How often one run is preempted. It then runs to its end, or one that is longer than the line's gaps would never finish.
+const PREEMPTIONS_MAX: usize = 2;
 
 /// The least time after a part for which the next one is expected. Short steps cost throughput, so they end with the line.
 const EXPECTED_FOR_MIN: Duration = Duration::from_secs(5);
@@ -31,7 +38,6 @@ thread_local! {
 }
 
 /// Counts the cores that inspections have reserved. Without one, other work pays a single atomic load.
-#[derive(Debug)]
 pub struct LineGate {
     /// Changes only under the lock of `state`. It may exceed the node's cores.
     reserved: AtomicUsize,
@@ -44,12 +50,13 @@ pub struct LineGate {
     changed: Condvar,
 }
 
-#[derive(Debug)]
 struct State {
     /// Gaps so far.
     gaps: u64,
     paused: usize,
     pause_max: Duration,
+    /// The runs that the next inspection stops: at most one for each language model.
+    preemptible: Vec<Arc<dyn Stopper>>,
 }
 
 /// Keeps cores from other work until it is dropped.
@@ -67,16 +74,24 @@ impl Default for LineGate {
             began,
             ended_us: AtomicU64::new(0),
             expected_for_us: AtomicU64::new(0),
-            state: Mutex::new(State { gaps: 0, paused: 0, pause_max: PAUSE_MAX }),
+            state: Mutex::new(State { gaps: 0, paused: 0, pause_max: PAUSE_MAX, preemptible: Vec::new() }),
             changed: Condvar::new(),
         }
+    }
+}
+
+impl fmt::Debug for LineGate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LineGate").field("reserved", &self.reserved()).finish_non_exhaustive()
     }
 }
 
 impl LineGate {
     /// Reserves cores for an inspection that runs. One that is queued must not: it may wait for paused work.
     pub fn reserve(&self, cores: usize) -> LinePermit<'_> {
-        let _state = self.lock();
+        let mut state = self.lock();
+        // Under the lock, so that no stop comes after its reset.
+        state.preemptible.drain(..).for_each(|stopper| stopper.stop());
         if self.reserved.fetch_add(cores, Ordering::AcqRel) == 0 {
             let gap = self.ended().map(|ended| ended.elapsed());
             let expected_for = next_expected_for(self.expected_for(), gap);
@@ -114,6 +129,35 @@ impl LineGate {
         }
         state.paused -= 1;
         begun.elapsed()
+    }
+
+    /// Does a run that is safe to repeat. An inspection that begins meanwhile stops it, and it restarts after a pause.
+    ///
+    /// That resets the stopper. So if others stop it too, `run` must first check whether they have.
+    ///
+    /// # Errors
+    /// Those of `run`.
+    pub fn run_preemptible<T>(
+        &self,
+        stopper: &Arc<dyn Stopper>,
+        mut run: impl FnMut() -> Result<T, RunError>,
+    ) -> Result<T, RunError> {
+        for _ in 0..PREEMPTIONS_MAX {
+            self.lock().preemptible.push(Arc::clone(stopper));
+            let result = run();
+            let is_preempted =
+                self.lock().preemptible.extract_if(.., |other| Arc::ptr_eq(other, stopper)).count() == 0;
+            if !is_preempted {
+                return result;
+            }
+            stopper.reset();
+            // The stop may have come after the last operator.
+            if !matches!(result, Err(RunError::Stopped)) {
+                return result;
+            }
+            self.give_way(|_| false);
+        }
+        run()
     }
 
     /// Has paused work look again whether it may resume.
@@ -183,7 +227,67 @@ fn next_expected_for(before: Duration, gap: Option<Duration>) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicBool;
+
     use super::*;
+
+    #[derive(Default)]
+    struct StopFlag(AtomicBool);
+
+    impl Stopper for StopFlag {
+        fn stop(&self) {
+            self.0.store(true, Ordering::Release);
+        }
+
+        fn reset(&self) {
+            self.0.store(false, Ordering::Release);
+        }
+    }
+
+    impl StopFlag {
+        fn check(&self) -> Result<(), RunError> {
+            if self.0.load(Ordering::Acquire) { Err(RunError::Stopped) } else { Ok(()) }
+        }
+    }
+
+    /// Whether the run succeeds, after how many attempts, and whether its stopper is usable after a later part.
+    fn preemptible(run: impl Fn(&LineGate, &StopFlag) -> Result<(), RunError>) -> (bool, usize, bool) {
+        let (gate, flag, mut attempts) = (LineGate::default(), Arc::new(StopFlag::default()), 0);
+        let result = gate.run_preemptible(&(Arc::clone(&flag) as _), || {
+            attempts += 1;
+            run(&gate, &flag)
+        });
+        drop(gate.reserve(1));
+        (result.is_ok(), attempts, flag.check().is_ok())
+    }
+
+    #[test]
+    fn a_run_that_always_meets_a_part_finishes_at_its_third_attempt() {
+        let outcome = preemptible(|gate, flag| {
+            drop(gate.reserve(1));
+            flag.check()
+        });
+        assert_eq!(outcome, (true, 3, true));
+    }
+
+    #[test]
+    fn a_finished_run_is_not_repeated() {
+        assert_eq!(preemptible(|_, flag| flag.check()), (true, 1, true));
+        let stopped_too_late = preemptible(|gate, _| {
+            drop(gate.reserve(1));
+            Ok(())
+        });
+        assert_eq!(stopped_too_late, (true, 1, true));
+    }
+
+    #[test]
+    fn a_run_that_its_owner_stops_stays_stopped() {
+        let outcome = preemptible(|_, flag| {
+            flag.stop();
+            flag.check()
+        });
+        assert_eq!(outcome, (false, 1, false));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_line_without_gaps_leaves_other_work_a_turn_after_each_pause() {

@@ -39,19 +39,6 @@ async fn eight_requests_for_the_whole_context_are_in_one_step() {
 }
 
 #[tokio::test]
-async fn no_run_begins_while_a_part_is_inspected() {
-    let (line, load) = (line(), RunningGenerations::default());
-    let gate = load.line();
-    gate.set_pause_max(std::time::Duration::from_secs(3600));
-    let inspection = gate.reserve(1);
-    let request = document(&json!({"prompt": ">"}), 3);
-    let generation = line.generator.generate_counted(request, load.clone()).unwrap();
-    lineside_testing::eventually("the pause", async || gate.paused() == 1).await;
-    drop(inspection);
-    generation.finish().await.unwrap();
-}
-
-#[tokio::test]
 async fn paused_generations_are_kept_alive_and_continue_as_they_would_alone() {
     let options = |seed: u64| {
         let prompt =
