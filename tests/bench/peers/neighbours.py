@@ -123,6 +123,7 @@ def part_times(member: Member, parts: int, rounds: int) -> None:
     inspect(member, WARM_UP_PARTS, chance)
     times: dict[str, list[list[float]]] = {name: [] for name in CASES}
     texts: dict[str, list[float]] = {name: [] for name in CASES}
+    tokens: dict[str, list[float]] = {name: [] for name in CASES}
     for number in range(rounds):
         for name in list(CASES)[:: -1 if number % 2 else 1]:
             clients, share = CASES[name]
@@ -130,6 +131,7 @@ def part_times(member: Member, parts: int, rounds: int) -> None:
                 time.sleep(WARM_UP_S)
                 times[name].append(inspect(member, math.ceil(parts * share / rounds), chance))
             texts[name].append(sum(rates[: len(INDEXING)]))
+            tokens[name].append(sum(rates[len(INDEXING) :]))
     idle = [statistics.median(one) for one in times[ALONE]]
     pooled = {name: list(itertools.chain(*each)) for name, each in times.items()}
     print("\nfrom trigger to result; wanted: median / alone at most 1.3 beside indexing, p99 / alone at most 1.6")
@@ -138,7 +140,7 @@ def part_times(member: Member, parts: int, rounds: int) -> None:
         if name != ALONE:
             medians = [statistics.median(one) / alone for one, alone in zip(times[name], idle, strict=True)]
             line += f"; median / alone {spread(medians)}, p99 / alone {p99(values) / p99(pooled[ALONE]):.2f}"
-            line += f"; {statistics.median(texts[name]):.0f} texts/s"
+            line += f"; {statistics.median(texts[name]):.0f} texts/s, {statistics.median(tokens[name]):.0f} tokens/s"
         print(line)
     late = sum(2 * alone < total for one, alone in zip(times[BOTH], idle, strict=True) for total in one)
     print(f"  beside {BOTH}, {late} of {len(pooled[BOTH])} parts took more than twice the idle time, wanted 0", flush=True)

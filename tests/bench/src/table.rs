@@ -97,6 +97,7 @@ const fn target(
 }
 
 const BARE: (&str, &str) = ("up", "bare loop");
+const SPLIT: (&str, &str) = ("lineside", "bare loop");
 const TRITON: (&str, &str) = ("up", "tritonserver");
 const UP: (&str, &str) = ("up", "nginx+model");
 const HOP: (&str, &str) = ("lineside", "nginx+model");
@@ -106,12 +107,14 @@ const TONIC: (&str, &str) = ("lineside", "tonic");
 const MAIN_TARGETS: [Target; 5] = [
     target("resnet50, 4 callers", BARE, 0.98, None),
     target("squeezenet, 4 callers", BARE, 0.9, None),
-    target("add, c=1", HOP, 0.75, None),
+    target("add, c=1", HOP, 1.0, None),
     target("add, c=16", HOP, 1.0, None),
     target("add, c=64", HOP, 1.25, None),
 ];
 
-const OTHER_TARGETS: [Target; 11] = [
+const OTHER_TARGETS: [Target; 13] = [
+    target("squeezenet, 4 callers", SPLIT, 0.85, None),
+    target("mlp of 16, 8 callers", ("lineside", "bare loop of 16 rows"), 0.65, None),
     target("mlp, 64 callers", BARE, 0.8, None),
     target("squeezenet, 4 callers", TRITON, 1.1, None),
     target("mlp, 64 callers", TRITON, 3.0, None),
