@@ -91,8 +91,10 @@ const identityOf = (taught) => taught && JSON.stringify([taught.id, taught.model
 function reportOfDraft({ draft, teaching }) {
   const [{ model }, { version, threshold }, waiting] = [recipeOf(draft), inEffect(draft), draft.taught[draft.recipe]];
   if (waiting) return waiting === teaching.data?.taught?.id ? { taught: teaching.data.taught, threshold: threshold ?? SUGGESTED } : {};
-  const wanted = version ?? Math.max(0, ...news.models.filter((one) => one.name === model && serves(one)).map((one) => Number(one.version)));
-  const { data } = model && wanted ? resource(`report ${model} ${wanted}`, Infinity, () => call("teaching.report", { model, version: String(wanted) })) : { data: undefined };
+  const serving = news.models.filter((one) => one.name === model && serves(one)).map((one) => Number(one.version));
+  const wanted = version ?? Math.max(0, ...serving);
+  // The response is kept, and has no report until the version serves.
+  const { data } = serving.includes(Number(wanted)) ? resource(`report ${model} ${wanted}`, Infinity, () => call("teaching.report", { model, version: String(wanted) })) : { data: undefined };
   const takesThreshold = data?.taught || recipeOf(draft).threshold || news.models.some((one) => one.name === model && findsAnomalies(one));
   return takesThreshold ? { taught: data?.taught ?? undefined, threshold: threshold ?? data?.threshold ?? undefined } : {};
 }

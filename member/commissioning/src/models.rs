@@ -21,6 +21,9 @@ use super::{Commissioner, child, rejected, teaching::summary};
 /// Longest wait for a node's description of a version.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Longest wait for the files of a version that has just begun to serve. The web UI gives up after 30 s.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Longest wait for a heat map, with the load of its version.
 const HEATMAP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,14 +49,11 @@ impl Commissioner {
         let directory = self.teaching.on_disk(tempfile::tempdir).await?;
         // The report is among what a graph without other files would inherit.
         let graph = BTreeMap::from([("version/model.onnx".to_owned(), PathBuf::new())]);
+        let version = (&model, Some(info.version));
+        Inheritance::announced(&self.directory.cluster_state, version, ANNOUNCE_TIMEOUT).await;
         let roster = self.directory.cluster_state.roster();
-        let fetch = Inheritance::fetch(
-            &self.directory.mesh,
-            roster.rows(),
-            (&model, Some(info.version)),
-            &graph,
-            directory.path(),
-        );
+        let fetch =
+            Inheritance::fetch(&self.directory.mesh, roster.rows(), version, &graph, directory.path());
         let fetched =
             Box::pin(fetch).await.map_err(|error| Fault::new(FaultCode::Unreachable, error.to_string()))?;
         let mut files = fetched.map(|fetched| fetched.files).unwrap_or_default();

@@ -158,7 +158,7 @@ impl Upload {
             }
             (true, false) => inherit(client, (&name, version), &files, directory.path()).await?,
             (true, true) => {
-                let (mesh, rows) = (client.pool().transport(), announced(client, &name).await?);
+                let (mesh, rows) = (client.pool().transport(), announced(client, (&name, version)).await?);
                 let whole =
                     Inheritance::with_settings(mesh, &rows, (&name, version), files, directory.path());
                 let (all, inheritance) = Box::pin(whole).await.map_err(|error| {
@@ -257,7 +257,7 @@ pub(super) async fn inherit(
     files: &BTreeMap<String, PathBuf>,
     directory: &Path,
 ) -> Result<Option<Inheritance>, Failure> {
-    let rows = announced(client, model.0).await?;
+    let rows = announced(client, model).await?;
     let fetched =
         Box::pin(Inheritance::fetch(client.pool().transport(), &rows, model, files, directory)).await;
     fetched.map_err(|error| {
@@ -267,10 +267,13 @@ pub(super) async fn inherit(
 }
 
 /// The members, once they have announced the files of the version that serves.
-async fn announced(client: &Client, name: &ModelName) -> Result<Vec<MemberRow>, Failure> {
+async fn announced(
+    client: &Client,
+    model: (&ModelName, Option<ModelVersion>),
+) -> Result<Vec<MemberRow>, Failure> {
     let deadline = Instant::now() + Inheritance::PENDING_TIMEOUT;
     let mut rows = members(client).await?.members;
-    while Inheritance::is_pending(&rows, name) && Instant::now() < deadline {
+    while Inheritance::is_pending_up_to(&rows, model) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         rows = members(client).await?.members;
     }

@@ -19,6 +19,7 @@ use lineside_wire::{
 use tokio::time::timeout;
 
 use super::PushError;
+use crate::cluster::state::ClusterState;
 
 /// Timeout for a manifest or one chunk: a busy member makes chunks wait for their turn.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,6 +43,13 @@ impl Inheritance {
     /// Whether a version of the model has begun to serve, and its member is still hashing its files. A push would miss them.
     #[must_use]
     pub fn is_pending(rows: &[MemberRow], name: &ModelName) -> bool {
+        Self::is_pending_up_to(rows, (name, None))
+    }
+
+    /// The same among the versions up to `version`: a recipe can bring an older one back beside the newest.
+    #[must_use]
+    pub fn is_pending_up_to(rows: &[MemberRow], (name, version): (&ModelName, Option<ModelVersion>)) -> bool {
+        let is_in_range = |own: &ModelVersion| version.is_none_or(|version| *own <= version);
         let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
         let sharing = alive
             .filter_map(|row| row.member.as_ref())
@@ -53,11 +61,23 @@ impl Inheritance {
                 .models
                 .iter()
                 .filter(|model| model.state == ModelState::Ready && model.reason.is_none());
-            serving = serving.max(ready.filter(|model| model.name == *name).map(|model| model.version).max());
+            let versions = ready.filter(|model| model.name == *name).map(|model| model.version);
+            serving = serving.max(versions.filter(is_in_range).max());
             let copies = shared.copies.iter().filter(|copy| copy.name == *name && copy.serves);
-            announced = announced.max(copies.map(|copy| copy.version).max());
+            announced = announced.max(copies.map(|copy| copy.version).filter(is_in_range).max());
         }
         announced < serving
+    }
+
+    /// Waits until nothing [is pending](Self::is_pending_up_to), for `limit` at most.
+    pub async fn announced(
+        cluster: &ClusterState,
+        model: (&ModelName, Option<ModelVersion>),
+        limit: Duration,
+    ) {
+        let mut changed = cluster.changed();
+        let announced = changed.wait_for(|()| !Self::is_pending_up_to(cluster.roster().rows(), model));
+        drop(timeout(limit, announced).await);
     }
 
     /// Downloads into `directory` what a version with the files `pushed` inherits from the highest version that serves, up
@@ -191,4 +211,51 @@ async fn download(
         disk.run(append).await.map_err(|error| error.to_string())?;
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{ModelInfo, SharedModels, testing};
+
+    use super::*;
+
+    /// A member that serves versions 1 and 2, and has announced these.
+    fn announcing(versions: &[u64]) -> [MemberRow; 1] {
+        let copy = |version| ModelCopy {
+            name: "weld".parse().unwrap(),
+            version: ModelVersion(version),
+            manifest: ContentHash::from_bytes([0; 32]),
+            bytes: 1,
+            memory_bytes: 0,
+            origin: testing::node_id("press"),
+            since_ms: 1,
+            changed_ms: 1,
+            copies: 0,
+            place: String::new(),
+            by_hand: false,
+            partial: false,
+            serves: versions.contains(&version),
+            why_more: String::new(),
+        };
+        let model = |version| ModelInfo {
+            version: ModelVersion(version),
+            ..testing::model("weld", ModelState::Ready)
+        };
+        let mut member = testing::member("press", vec![model(1), model(2)]);
+        member.shared =
+            Some(Box::new(SharedModels { copies: vec![copy(1), copy(2)], ..SharedModels::default() }));
+        [testing::row_of(member)]
+    }
+
+    #[test]
+    fn the_highest_version_in_range_is_pending_until_it_is_announced() {
+        let name = "weld".parse().unwrap();
+        let pending = |announced: &[u64]| {
+            [Some(ModelVersion(1)), None]
+                .map(|version| Inheritance::is_pending_up_to(&announcing(announced), (&name, version)))
+        };
+        assert_eq!(pending(&[2]), [true, false]);
+        assert_eq!(pending(&[1]), [false, true]);
+        assert_eq!(pending(&[1, 2]), [false, false]);
+    }
 }

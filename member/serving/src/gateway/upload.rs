@@ -21,7 +21,6 @@ use lineside_member_control::{
 use lineside_mesh::{Destination, Mesh};
 use lineside_node::{received_path, received_steps};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
-use tokio::time::timeout;
 
 /// Below the data directory: files that are not whole yet. It is emptied at each start.
 pub const UPLOADS_DIRECTORY: &str = "run/uploads";
@@ -141,12 +140,9 @@ impl Upload {
         } else if !inherits {
             return Ok((files, Vec::new()));
         }
-        let mut changed = self.cluster_state.changed();
-        let announced =
-            changed.wait_for(|()| !Inheritance::is_pending(self.cluster_state.roster().rows(), &self.name));
-        drop(timeout(Inheritance::PENDING_TIMEOUT, announced).await);
-        let roster = self.cluster_state.roster();
         let (model, directory) = ((&self.name, self.version), self.path.inherited());
+        Inheritance::announced(&self.cluster_state, model, Inheritance::PENDING_TIMEOUT).await;
+        let roster = self.cluster_state.roster();
         if is_settings_only {
             let version = Inheritance::with_settings(&self.mesh, roster.rows(), model, files, &directory);
             let (files, inheritance) = Box::pin(version).await.map_err(fault_of)?;

@@ -146,7 +146,7 @@ impl<'a> Repositories<'a> {
     ) -> Result<(ModelVersion, Files), Failure> {
         let deadline = Instant::now() + Inheritance::PENDING_TIMEOUT;
         let mut rows = members(self.client).await?.members;
-        while Inheritance::is_pending(&rows, name) && Instant::now() < deadline {
+        while Inheritance::is_pending_up_to(&rows, (name, version)) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             rows = members(self.client).await?.members;
         }
