@@ -30,6 +30,9 @@ export const testOutsidePlant = IS_PLANT ? () => {} : test;
 /** What a browser logs while the page finds out that it needs a key. */
 const KEYLESS = /\/rpc\/ws' failed|status of 401 .*\/(v2|rpc)$/;
 
+/** The keys of sessions that a test has logged out of. */
+const endedKeys = new Set();
+
 /** A tab that writes down what must not happen in it. In a plant it is a guest's, unless it has a login link or `isKeyless`. */
 export async function open(address, { isKeyless = false, ...options } = {}) {
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options });
@@ -40,13 +43,17 @@ export async function open(address, { isKeyless = false, ...options } = {}) {
   const page = await context.newPage();
   page.setDefaultTimeout(30_000);
   const own = new URL(address).host;
+  const lastKeyByUrl = new Map();
   page.on("console", (message) => {
+    // A poll that is in flight during a logout is rightly rejected.
+    if (message.text().includes("status of 401") && endedKeys.has(lastKeyByUrl.get(message.location().url))) return;
     const fault = `${message.text()} ${message.location().url}`;
     if (message.type() === "error" && !(IS_PLANT && KEYLESS.test(fault))) faults.push(fault);
   });
   page.on("pageerror", (error) => faults.push(error.message));
   page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
   page.on("request", (request) => {
+    lastKeyByUrl.set(request.url(), request.headers()["x-api-key"]);
     const url = new URL(request.url());
     if (url.host !== own && url.protocol !== "blob:") faults.push(`a request to ${url}`);
   });
@@ -71,6 +78,7 @@ export async function go(page, view) {
 
 /** Logs out, and waits for the reload that follows. */
 export async function logOut(page) {
+  endedKeys.add(await keyOf(page));
   await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: "Log out" }).click()]);
 }
 
