@@ -47,4 +47,4 @@ pub use record::Record;
 pub use released::Release;
 pub use slot::Slot;
 pub use test_cluster::TestCluster;
-pub use timeouts::within;
+pub use timeouts::{patient_environment, within};

@@ -13,7 +13,9 @@ use lineside_wire::NodeId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 use crate::{
-    Plan, eventually, library, lineside, reserved_address, service::run_as_service, timeouts::patient_command,
+    Plan, eventually, library, lineside, reserved_address,
+    service::run_as_service,
+    timeouts::{ADAPTIVE_VARIABLE, patient_command},
 };
 
 /// How a process ended.
@@ -76,16 +78,23 @@ pub(crate) fn command(plan: &Plan, around: &Surroundings<'_>) -> Command {
         ("gateway.shards", "1".to_owned()),
         ("log.format", "human".to_owned()),
     ];
-    let mut settings: BTreeMap<_, _> = defaults.into_iter().chain(plan.timeouts.settings()).collect();
+    let mut settings = BTreeMap::from(defaults);
     if plan.binary.is_none() {
         // A story says which node has which models. Earlier releases do not know the setting.
         settings.insert("node.share", "false".to_owned());
-        // Beside other tests, calls wait for a core. The adaptive limit would then reject even a few callers as busy.
-        settings.insert("node.adaptive", around.is_alone.to_string());
+    }
+    command.envs(plan.timeouts.environment());
+    if around.is_alone {
+        command.env_remove(ADAPTIVE_VARIABLE);
     }
     settings.extend(plan.settings.iter().map(|(key, value)| (key.as_str(), value.clone())));
-    for (key, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
-        command.env(format!("LINESIDE__{}", key.to_uppercase().replace('.', "__")), value);
+    for (key, value) in settings {
+        let variable = format!("LINESIDE__{}", key.to_uppercase().replace('.', "__"));
+        if value.is_empty() {
+            command.env_remove(variable);
+        } else {
+            command.env(variable, value);
+        }
     }
     command.envs(plan.environment.iter().map(|(name, value)| (name, value)));
     command.arg(plan.command).arg("--data-dir").arg(around.data).args(&plan.flags);

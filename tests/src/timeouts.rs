@@ -12,6 +12,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// The longest that the setting allows.
 const STALL_AFTER: Duration = Duration::from_secs(10);
 
+/// The variable of `node.adaptive`.
+pub(crate) const ADAPTIVE_VARIABLE: &str = "LINESIDE__NODE__ADAPTIVE";
+
 /// How soon a member gives up on a silent peer. Dial and idle timeouts are patient in both cases.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timeouts {
@@ -22,20 +25,22 @@ pub(crate) enum Timeouts {
 }
 
 impl Timeouts {
-    /// Settings that every release knows.
-    pub(crate) fn settings(self) -> Vec<(&'static str, String)> {
+    /// A member's environment variables, with the fixed queue limit in both cases.
+    pub(crate) fn environment(self) -> Vec<(&'static str, &'static str)> {
         match self {
-            Self::Patient => vec![
-                ("member.probe_interval", "3s".to_owned()),
-                ("member.probe_timeout", "1500ms".to_owned()),
-                // Longer than a test waits, so a drain that hangs still fails it.
-                ("member.drain_within", "2m".to_owned()),
-                ("gateway.stall_after", format!("{STALL_AFTER:?}")),
-                ("gateway.deadline", format!("{DEADLINE:?}")),
-            ],
-            Self::Detecting => vec![("member.preset", "fast".to_owned())],
+            Self::Patient => patient_environment().collect(),
+            Self::Detecting => patient_environment()
+                .filter(|(name, _)| *name == ADAPTIVE_VARIABLE)
+                .chain([("LINESIDE__MEMBER__PRESET", "fast")])
+                .collect(),
         }
     }
+}
+
+/// The variables of `tests/patient.env`, which the harnesses of all languages share.
+pub fn patient_environment() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let lines = include_str!("../patient.env").lines();
+    lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
 }
 
 /// A command of a `lineside` executable with patient dial and idle timeouts.
@@ -59,4 +64,20 @@ pub async fn within<T>(limit: Duration, promised: impl Future<Output = T>) -> T 
     let value = promised.await;
     assert!(started.elapsed() < limit, "it took {:?}, and {limit:?} are promised", started.elapsed());
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_are_as_patient_as_members() {
+        for (name, value) in [
+            (PATIENT_VARIABLE, "1".to_owned()),
+            ("LINESIDE__GATEWAY__DEADLINE", format!("{DEADLINE:?}")),
+            ("LINESIDE__GATEWAY__STALL_AFTER", format!("{STALL_AFTER:?}")),
+        ] {
+            assert!(patient_environment().any(|shared| shared.0 == name && shared.1 == value), "{name}");
+        }
+    }
 }

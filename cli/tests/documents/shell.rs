@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lineside_tests::{Slot, reserved_address};
+use lineside_tests::{Slot, patient_environment, reserved_address};
 
 use super::pages;
 
@@ -72,6 +72,7 @@ impl Shell {
         let mut shell = Command::new("bash");
         shell.args(["-euo", "pipefail", "-c", &command]).current_dir(pages::root());
         shell.env("PATH", path).env("HOME", self.home.path()).env("LINESIDE_CACHE", cache);
+        shell.envs(patient_environment());
         shell.envs(self.environment.iter().map(|(name, value)| (name, value)));
         shell
     }
