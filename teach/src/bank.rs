@@ -13,23 +13,24 @@ const LEFT_OUT: f32 = -4.0;
 
 /// One patch of one good image, by their indices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Patch {
+pub struct Patch {
     /// Among the good images.
-    pub(crate) image: usize,
+    pub image: usize,
     /// Within the image, row by row.
-    pub(crate) index: usize,
+    pub index: usize,
 }
 
 /// Patches with their vectors.
 #[derive(Debug, Default)]
-pub(crate) struct Bank {
+pub struct Bank {
     patches: Vec<Patch>,
     vectors: Vec<u8>,
 }
 
 impl Bank {
     /// Chooses the first half, of so many images with so many patches each.
-    pub(crate) fn sample(images: usize, patches: usize) -> Vec<Patch> {
+    #[must_use]
+    pub fn sample(images: usize, patches: usize) -> Vec<Patch> {
         let mut all = Vec::from_iter(0..images * patches);
         all.sort_by_cached_key(|at| mix(*at as u64));
         all.truncate(capacity(patches) / 2);
@@ -37,7 +38,8 @@ impl Bank {
     }
 
     /// Chooses the second half, by each good image's left-out distances to the first.
-    pub(crate) fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
+    #[must_use]
+    pub fn farthest(&self, distances: &[Vec<f32>]) -> Vec<Patch> {
         let kept = BTreeSet::from_iter(&self.patches);
         let patches = distances.first().map_or(0, Vec::len);
         let all =
@@ -50,23 +52,26 @@ impl Bank {
     }
 
     /// Adds a patch.
-    pub(crate) fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
+    pub fn push(&mut self, patch: Patch, vector: &[u8; VECTOR_BYTES]) {
         self.patches.push(patch);
         self.vectors.extend(vector);
     }
 
     /// The number of its patches.
-    pub(crate) const fn count(&self) -> usize {
+    #[must_use]
+    pub const fn count(&self) -> usize {
         self.patches.len()
     }
 
     /// Their vectors, one after the other.
-    pub(crate) fn vectors(&self) -> &[u8] {
+    #[must_use]
+    pub fn vectors(&self) -> &[u8] {
         &self.vectors
     }
 
     /// A little-endian float for each patch, which leaves out those of `image`.
-    pub(crate) fn penalties(&self, image: usize) -> Vec<u8> {
+    #[must_use]
+    pub fn penalties(&self, image: usize) -> Vec<u8> {
         let penalty = |patch: &Patch| if patch.image == image { LEFT_OUT } else { 0.0 };
         self.patches.iter().flat_map(|patch| penalty(patch).to_le_bytes()).collect()
     }

@@ -133,3 +133,14 @@ fn names_cannot_make_the_report_too_long_or_control_a_terminal() {
     let (_, text) = images.teach(true, Some(&earlier));
     assert!(text.len() as u64 <= REPORT_BYTES_MAX && !text.contains('\u{1b}'), "{text}");
 }
+
+#[test]
+fn bank_and_sketch_are_exported_as_in_0_4_0() {
+    let (mut bank, patch) = (Bank::default(), Patch { image: 0, index: 0 });
+    assert_eq!(Bank::sample(1, 1), [patch]);
+    bank.push(patch, &[0; VECTOR_BYTES]);
+    assert_eq!((bank.count(), bank.vectors().len()), (1, 384 * 4));
+    assert_eq!(bank.farthest(&[vec![0.0, 0.5]]), [Patch { image: 0, index: 1 }]);
+    assert_eq!(bank.penalties(1), 0.0_f32.to_le_bytes());
+    let _sketch = Sketch::new(bank.vectors());
+}

@@ -87,14 +87,20 @@ pub trait StationBackend: Send + Sync {
     ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>>;
 
     /// Switches one to its other member, and returns the name of the active one. The wait is bounded.
+    ///
+    /// The default fails with `METHOD_NOT_FOUND`, for a backend without standbys.
     fn switch<'a>(
         &'a self,
-        params: SwitchParams,
-        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<ActiveMember, Fault>>;
+        _params: SwitchParams,
+        _in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<ActiveMember, Fault>> {
+        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot switch stations")) })
+    }
 
     /// Whether a PLC that connects to the virtual IP should reach this machine. `None` if no station depends on that.
-    fn virtual_ip_check(&self) -> Option<Result<(), String>>;
+    fn virtual_ip_check(&self) -> Option<Result<(), String>> {
+        None
+    }
 
     /// Adds the metrics of those that run in this process.
     fn register_metrics(&self, registry: &mut Registry);
