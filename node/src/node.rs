@@ -1,6 +1,7 @@
 //! The handle of a node.
 
 use std::{
+    borrow::Borrow,
     fs, io,
     num::NonZeroUsize,
     path::PathBuf,
@@ -289,7 +290,8 @@ impl Node {
     /// Takes what the cluster adds to the repository from now on. The loader acts on it as on files that were put there.
     ///
     /// The pins of stations stay as [`Self::set_station_pins`] has left them.
-    pub fn set_cluster_models(&self, cluster: &ClusterModels) {
+    pub fn set_cluster_models(&self, cluster: impl Borrow<ClusterModels>) {
+        let cluster: &ClusterModels = cluster.borrow();
         self.change_cluster(|now| ClusterModels {
             station_pins: now.station_pins.clone(),
             ..cluster.clone()
