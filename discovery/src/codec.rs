@@ -352,7 +352,13 @@ mod tests {
             let at = at.index(bytes.len());
             bytes[at] ^= flip;
             if let Ok(read) = Packet::parse(codec, &bytes) {
-                prop_assert_eq!(read.write(codec).expect("a packet fits"), bytes);
+                let written = read.write(codec).expect("a packet fits");
+                // A bare header may omit its count of zero members, which `write` always includes.
+                let is_bare = read.members.is_empty() && read.tail.is_empty();
+                if !(is_bare && written.strip_suffix(&[0_u8, 0]) == Some(bytes.as_slice())) {
+                    prop_assert_eq!(&written, &bytes);
+                }
+                prop_assert_eq!(Packet::parse(codec, &written), Ok(read));
             }
         }
 
@@ -371,6 +377,29 @@ mod tests {
             let fits = Codec::new(CLUSTER).encode_member(&member, &mut buf).is_ok();
             let written = buf.into_inner();
             prop_assert_eq!(fits, !written.is_empty());
+        }
+    }
+
+    /// foca omits the count when a packet has no room for it, and accepts such packets.
+    #[test]
+    fn a_bare_header_of_another_kind_reads_as_a_packet_without_members() {
+        let codec = Codec::new(CLUSTER);
+        let id =
+            |node| Identity::new(CLUSTER, NodeId::from_bytes([node; 16]), "10.0.0.1:1".parse().unwrap(), 1);
+        let packet = |message| Packet {
+            header: Header { src: id(1), src_incarnation: 0, dst: id(2), message },
+            members: vec![],
+            tail: &[],
+        };
+        for (kind, message) in [(7, Message::Feed), (8, Message::Gossip)] {
+            let mut bytes = packet(Message::Announce).write(codec).unwrap();
+            *bytes.last_mut().unwrap() = kind;
+            let expected = packet(message);
+            assert_eq!(Packet::parse(codec, &bytes).unwrap(), expected);
+            bytes.push(0);
+            assert_eq!(Packet::parse(codec, &bytes), Err(CodecError::Truncated));
+            bytes.push(0);
+            assert_eq!(expected.write(codec).unwrap(), bytes);
         }
     }
 

@@ -606,6 +606,11 @@ mod tests {
         assert_eq!(state_digest(&fast), digest);
     }
 
+    #[test]
+    fn an_empty_summary_is_refused() {
+        assert_eq!(MemberSummary::decode(&[]), Err(InvalidSummary::Length(0)));
+    }
+
     proptest! {
         #[test]
         fn every_summary_comes_back_as_it_was(summary in summaries()) {

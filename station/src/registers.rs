@@ -180,7 +180,7 @@ mod tests {
     use std::time::Duration;
 
     use lineside_station_machine::Counts;
-    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*};
 
     use super::*;
 
@@ -298,7 +298,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 500, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(500))]
 
         /// The PLC looks after each single word, which a request changes from either end.
         #[test]

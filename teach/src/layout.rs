@@ -164,7 +164,7 @@ impl Layout {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -194,8 +194,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(56), ..ProptestConfig::default() })]
-
         #[test]
         fn any_region_fits_the_input_and_the_map(
             start in [0_u32..9000, 0..9000], bits in [0_u32..14, 0..14], rest in [0_u32..9000, 0..9000],

@@ -96,7 +96,7 @@ impl Calibration {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::*, sample::subsequence, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*, sample::subsequence};
 
     use super::*;
 
@@ -147,8 +147,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn more_bad_images_never_pass_a_part_that_failed(
             good in images([30, 5, 10], 8..60), bad in images([40, 12, 25], 1..20), known in 0_usize..20,

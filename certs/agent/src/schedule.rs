@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn in_sixty_days_no_member_renews_more_than_twelve_times_wherever_the_clock_was_at_first() {
         for ahead in [0.0, 0.1, 7.0, 30.0] {
-            for seed in 0..200 {
+            for seed in lineside_testing::seeds(200) {
                 let mut rng = StdRng::seed_from_u64(seed);
                 // As the authority signs: a day back, for two weeks.
                 let issued = |at: f64| Renewal { not_before: day(at) - DAY, not_after: day(at + 14.0) };

@@ -82,7 +82,7 @@ pub(crate) mod tests {
 
     #[test]
     fn random_entry_is_found_across_windows_unless_it_is_cut() {
-        for seed in 0..200 {
+        for seed in lineside_testing::seeds(200) {
             let mut random = StdRng::seed_from_u64(seed);
             let name = "w".repeat(random.random_range(1..=512));
             let entry = entry(13, &name);

@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn random_safe_paths_have_only_plain_components() {
         let pieces = ["/", "/", "..", ".", "a", "onnx", "\\", "\0", "ä"];
-        for seed in 0..20_000 {
+        for seed in lineside_testing::seeds(20_000) {
             let mut random = StdRng::seed_from_u64(seed);
             let path: String = (0..seed % 7).map(|_| *pieces.choose(&mut random).unwrap()).collect();
             let is_plain = Path::new(&path).components().all(|part| matches!(part, Component::Normal(_)));

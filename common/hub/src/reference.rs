@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn random_text_is_rejected_or_names_one_repository() {
         let pieces = ["/", "/", "a", "b", "..", ":", "%2F", "%ff", "/tree/", "?", "ä", "-"];
-        for seed in 0..20_000 {
+        for seed in lineside_testing::seeds(20_000) {
             let mut random = StdRng::seed_from_u64(seed);
             let rest: String = (0..seed % 9).map(|_| *pieces.choose(&mut random).unwrap()).collect();
             if let Some(parsed) = parse(&format!("hf.co/{rest}")) {

@@ -1,12 +1,18 @@
-//! How the tests of all crates wait: for a state, and for longer than a busy or briefly frozen machine needs.
+//! What the tests of all crates share: waits, seeds and one-time set-up.
+//!
+//! A test waits for a state, and for longer than a busy or briefly frozen machine needs.
 
 mod clock;
+mod prerequisite;
+mod random;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 pub use clock::{hold_clock, step_clock};
+pub use prerequisite::Prerequisite;
+pub use random::{seed, seeds};
 
 /// The timeout of everything that a test expects to succeed. Only a failing test waits this long.
 pub const PATIENCE: Duration = Duration::from_secs(90);

@@ -130,7 +130,7 @@ mod tests {
     fn no_origin_of_another_host_matches() {
         let pieces = ["http", "://", "panel.lan", "evil", ".", ":", "[", "]", "/", "*", "@", "80", "é"];
         let entries = ["panel.lan".to_owned(), "http://panel.lan:80".to_owned()];
-        let mut random = StdRng::seed_from_u64(1);
+        let mut random = StdRng::seed_from_u64(lineside_testing::seed());
         for _ in 0..20_000 {
             let rest: String = (0..random.random_range(0..6))
                 .map(|_| pieces[random.random_range(0..pieces.len())])

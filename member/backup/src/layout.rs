@@ -127,7 +127,7 @@ fn is_unfinished(path: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -162,12 +162,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: RngSeed::Fixed(1),
-            failure_persistence: None,
-            ..ProptestConfig::default()
-        })]
-
         #[test]
         fn an_accepted_path_stays_inside(path in "[a./]{0,10}") {
             let leaves = path.starts_with('/') || path.split('/').any(|name| name == "..");

@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn undo_restores_the_settings_before_any_push() {
-        for seed in 0..300 {
+        for seed in lineside_testing::seeds(300) {
             let mut random = StdRng::seed_from_u64(seed);
             let (mut all, mut state) = (Vec::new(), String::new());
             for counter in 1..8 {

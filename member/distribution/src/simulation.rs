@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Seeds of an ordinary test run; `just simulate` runs more.
-const SEEDS: &str = "0..200";
+const SEEDS: u64 = 200;
 const EVENTS: usize = 14;
 const MODELS: [&str; 2] = ["seam", "weld"];
 
@@ -446,9 +446,11 @@ fn file_whose_version_expects_a_lost_content_is_reported() {
 
 #[test]
 fn whatever_operators_do_all_machines_answer_alike_or_say_why_not() {
-    let seeds = std::env::var("LINESIDE_SIM_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
-    let (from, to) = seeds.split_once("..").expect("seeds are FROM..TO");
-    let failures = (from.parse().unwrap()..to.parse().unwrap()).filter_map(|seed| {
+    let seeds = std::env::var("LINESIDE_SIM_SEEDS").map_or(lineside_testing::seeds(SEEDS), |seeds| {
+        let (from, to) = seeds.split_once("..").expect("seeds are FROM..TO");
+        from.parse().unwrap()..to.parse().unwrap()
+    });
+    let failures = seeds.filter_map(|seed| {
         let mut cluster = TestCluster::new(seed);
         let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| cluster.run()));
         run.is_err().then(|| format!("seed {seed}:\n{}", cluster.report()))

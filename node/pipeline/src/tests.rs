@@ -8,7 +8,6 @@ mod verdicts;
 use std::{collections::BTreeMap, time::Duration};
 
 use lineside_wire::{Fault, InferParams};
-use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 
 use crate::{
@@ -19,10 +18,6 @@ use crate::{
 const FIND: &str = "{ name = 'screws', model = 'finder' }";
 const CLASSIFY: &str = "{ name = 'state', model = 'state', crop = 'screws' }";
 const NONE_BENT: &str = "{ step = 'state', labels = ['bent'], count = 0 }";
-
-fn seeded() -> Config {
-    Config { rng_seed: RngSeed::Fixed(39), failure_persistence: None, ..Config::default() }
-}
 
 /// A file with the steps from line 2 on, one a line.
 fn file(steps: &[&str], rules: &[&str]) -> String {

@@ -170,7 +170,7 @@ fn number(message: &[u8], number: u64) -> Option<u64> {
 mod tests {
     use std::fs;
 
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -185,8 +185,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(34), ..ProptestConfig::default() })]
-
         #[test]
         fn damaged_file_never_panics(changes in prop::collection::vec(any::<(usize, u8)>(), 1..4)) {
             let mut bytes = fs::read(ADD).unwrap();

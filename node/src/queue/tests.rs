@@ -333,6 +333,23 @@ fn a_limit_that_fell_refuses_and_never_an_idle_session() {
     assert!(queue.admit(&model_queue, request, now).is_ok(), "an idle session takes every call");
 }
 
+/// A queued call begins while another holds the only session.
+#[test]
+fn an_overtaken_call_counts_as_queued() {
+    let rules = BatchRules { levels: 0, default_priority: 0, max_size: 4, ..BatchRules::default() };
+    let queue = queue(1, 1);
+    let model_queue = Arc::new(ModelQueue::new(1, 1, rules));
+    let mut held: Vec<Permit> = Vec::new();
+    for _ in 0..2 {
+        held.extend(admit(&queue, &model_queue, AdmissionRequest { priority: 0, ..LONG }));
+    }
+    begin(held[1..].iter_mut());
+    let load = queue.load();
+    assert_eq!((load.running, load.queued), (1, 1));
+    held.clear();
+    assert!(queue.is_idle());
+}
+
 /// One thing that happens to the places that are held.
 #[derive(Clone, Debug)]
 enum Event {

@@ -169,7 +169,7 @@ fn is_kept(value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
@@ -217,8 +217,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(40), ..ProptestConfig::default() })]
-
         #[test]
         fn any_text_is_one_cell_and_no_formula(part in "[-=+@'\",; \t\r\n0-9aä]{0,12}") {
             let file = header(Separator::Comma) + &row(&record(json!({"part": part})), Separator::Comma);

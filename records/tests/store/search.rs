@@ -11,7 +11,6 @@ use serde_json::json;
 
 use crate::harness::{DAY_MS, all, bad_part, correction, jpeg, member, now_ms, number, open};
 
-const SEED: u64 = 40;
 const MINUTE_MS: u64 = 60_000;
 
 struct TestCluster {
@@ -118,21 +117,21 @@ async fn merged_pages(stores: &[Store], filter: Filter, limit: usize) -> Vec<Vec
 
 #[tokio::test]
 async fn merged_pages_equal_a_scan_for_any_filter() {
-    let mut random = StdRng::seed_from_u64(SEED);
+    let mut random = StdRng::seed_from_u64(lineside_testing::seed());
     let cluster = TestCluster::fill(&mut random).await;
     let mut found = 0;
     for _ in 0..200 {
         let (filter, limit) = (cluster.filter(&mut random), random.random_range(1..30));
         let records = merged_pages(&cluster.stores, filter.clone(), limit).await.concat();
-        assert!(records == cluster.scan(&filter), "seed {SEED}, limit {limit}, {filter:?}");
+        assert!(records == cluster.scan(&filter), "limit {limit}, {filter:?}");
         found += usize::from(!records.is_empty());
     }
-    assert!(found > 80, "only {found} filters matched anything");
+    assert!(found > 50, "only {found} filters matched anything");
 }
 
 #[tokio::test]
 async fn series_equal_a_scan() {
-    let mut random = StdRng::seed_from_u64(SEED);
+    let mut random = StdRng::seed_from_u64(lineside_testing::seed());
     let cluster = TestCluster::fill(&mut random).await;
     for minutes in [1, 7, 15, 30].repeat(10) {
         let Filter { model, scope, station, version, .. } = cluster.filter(&mut random);

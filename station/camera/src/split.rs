@@ -199,8 +199,9 @@ mod tests {
 
     #[test]
     fn images_and_their_first_bytes_are_found_however_the_stream_is_cut() {
-        for seed in 0..200 {
-            let (random, is_multipart, start) = (&mut StdRng::seed_from_u64(seed), seed % 2 == 0, now());
+        for seed in lineside_testing::seeds(200) {
+            let (random, is_multipart, start) =
+                (&mut StdRng::seed_from_u64(seed), seed.is_multiple_of(2), now());
             let size = [1, 2, 7, 500, 100_000][random.random_range(0..5)];
             let time = |chunk: usize| start + Duration::from_millis(chunk as u64);
             let (mut stream, mut expected) = (Vec::new(), Vec::new());
@@ -224,14 +225,15 @@ mod tests {
 
     #[test]
     fn damaged_stream_never_panics_or_invents_bytes() {
-        for seed in 0..1000 {
+        for seed in lineside_testing::seeds(1000) {
             let random = &mut StdRng::seed_from_u64(seed);
             let mut stream = noise(FORMATS[random.random_range(0..3)], random).repeat(2);
             for _ in 0..8 {
                 let at = random.random_range(0..stream.len());
                 stream[at] = [0, 0xff, random.random()][random.random_range(0..3)];
             }
-            let mut splitter = if seed % 2 == 0 { Splitter::multipart() } else { Splitter::images() };
+            let mut splitter =
+                if seed.is_multiple_of(2) { Splitter::multipart() } else { Splitter::images() };
             for frame in stream.chunks(61).map_while(|chunk| splitter.push(chunk, now()).ok()).flatten() {
                 assert!(memchr::memmem::find(&stream, &frame.bytes).is_some(), "seed {seed}");
             }

@@ -5,7 +5,7 @@ mod standby;
 use std::time::{Duration, Instant};
 
 use lineside_wire::Verdict;
-use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+use proptest::{collection::vec, prelude::*};
 
 use super::*;
 
@@ -289,7 +289,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     /// The test keeps its own account, from the inputs, of whether the newest trigger has earned an OK.
     #[test]

@@ -46,7 +46,7 @@ pub(crate) fn try_all(target: &str, neighbours: usize, body: impl Fn(&[u8])) {
     for (name, bytes) in &seeds {
         guarded(name, bytes);
     }
-    let mut chance = Chance(0x006c_696e_6573_6964);
+    let mut chance = Chance(0x006c_696e_6573_6964 ^ lineside_testing::seeds(1).start);
     for number in 0..neighbours {
         let (name, bytes) = &seeds[number % seeds.len()];
         let (_, other) = &seeds[chance.below(seeds.len())];
@@ -55,7 +55,7 @@ pub(crate) fn try_all(target: &str, neighbours: usize, body: impl Fn(&[u8])) {
     }
 }
 
-/// Marsaglia's xorshift: the same neighbours on every machine.
+/// Marsaglia's xorshift: the seed of the run gives the same neighbours on every machine.
 struct Chance(u64);
 
 impl Chance {

@@ -51,23 +51,23 @@ fn check(seed: u64) -> Result<Summary, String> {
 }
 
 /// The default. `just check` goes on to 200, and `just check-all` to 2,000.
-const SEEDS: Range<u64> = 0..50;
+const SEEDS: u64 = 50;
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = env::var("LINESIDE_SIM_SEEDS") else { return SEEDS };
+fn requested_seeds() -> Option<Range<u64>> {
+    let text = env::var("LINESIDE_SIM_SEEDS").ok()?;
     let (from, to) = text.split_once("..").expect("LINESIDE_SIM_SEEDS is like 0..50000");
-    from.parse().unwrap()..to.parse().unwrap()
+    Some(from.parse().unwrap()..to.parse().unwrap())
 }
 
 #[test]
 fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
-    check_all(seeds());
+    check_all(requested_seeds().unwrap_or_else(|| lineside_testing::seeds(SEEDS)));
 }
 
 #[test]
 #[ignore = "a long run"]
 fn no_rule_is_broken_in_further_seeds() {
-    check_all(SEEDS.end..200);
+    check_all(SEEDS..200);
 }
 
 #[expect(clippy::print_stderr, reason = "`just simulate` shows the summary")]
@@ -121,7 +121,7 @@ fn one_seed_is_told_in_full() {
 
 #[test]
 fn the_same_seed_gives_the_same_run_to_the_last_event() {
-    for seed in 0..6 {
+    for seed in lineside_testing::seeds(6) {
         let first = run(Plan::of(seed), true).1;
         let second = run(Plan::of(seed), true).1;
         let differs = first.iter().zip(&second).find(|(a, b)| a != b);

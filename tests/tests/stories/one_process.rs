@@ -129,7 +129,7 @@ async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
         })
         .await;
     }
-    let seed = rand::random();
+    let seed = lineside_testing::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let mut answered = 0;
     for round in 0..4 * ROUNDS {

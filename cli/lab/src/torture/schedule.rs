@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn enough_stays_whole_at_every_moment() {
-        for seed in 0..500 {
+        for seed in lineside_testing::seeds(500) {
             let Schedule { faults, .. } = Schedule::draw(seed, MINUTES);
             for fault in &faults {
                 let at_once = |other: &&Fault| other.at <= fault.at && fault.at < other.end();
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_deadly_input_comes_alone() {
-        for seed in 0..500 {
+        for seed in lineside_testing::seeds(500) {
             let Schedule { faults, .. } = Schedule::draw(seed, MINUTES);
             for deadly in faults.iter().filter(|fault| fault.kind == Kind::DeadlyInput) {
                 let others = || faults.iter().filter(|other| *other != deadly);
@@ -330,7 +330,9 @@ mod tests {
 
     #[test]
     fn everything_is_mended_before_the_end() {
-        for (seed, seconds) in (0..200).flat_map(|seed| [1, 10, 20, 60, 600].map(|seconds| (seed, seconds))) {
+        for (seed, seconds) in
+            lineside_testing::seeds(200).flat_map(|seed| [1, 10, 20, 60, 600].map(|seconds| (seed, seconds)))
+        {
             let schedule = Schedule::draw(seed, Duration::from_secs(seconds));
             let steps = schedule.steps();
             assert_eq!(steps.len(), schedule.faults.len() * 2);

@@ -231,7 +231,7 @@ pub(super) fn duplicate(member: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
     use serde::de::IgnoredAny;
     use serde_json::value::RawValue;
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 4_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(4_000))]
 
         #[test]
         fn string_has_the_value_end_and_error_that_serde_json_gives(text in strings()) {

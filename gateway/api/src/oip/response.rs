@@ -305,7 +305,7 @@ impl Serialize for Data<'_> {
 #[cfg(test)]
 mod tests {
     use lineside_wire::{Parameter, bytes_tensor};
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -334,8 +334,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn response_is_byte_for_byte_what_serde_json_writes(
             version in any::<u64>(),

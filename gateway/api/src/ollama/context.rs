@@ -148,8 +148,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn a_context_comes_back_whole_and_a_part_of_one_is_rejected(
             system in any::<Option<String>>(),

@@ -253,8 +253,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn any_schema_keeps_all_its_rules(schema in schemas()) {
             prop_assert!(extends(&close(&schema), &schema));

@@ -169,7 +169,7 @@ fn documents(field: &str, List(entries): List<&RawValue, DOCUMENTS_MAX>) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use proptest::{prelude::*, test_runner::RngSeed};
+    use proptest::prelude::*;
     use serde_json::{Value, json};
 
     use super::*;
@@ -220,8 +220,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn any_texts_reach_the_node_unchanged(query in any::<String>(), texts in prop::collection::vec(any::<String>(), 1..5)) {
             let document = for_node(&json!({"query": query, "texts": texts}), RerankApi::Tei).unwrap();

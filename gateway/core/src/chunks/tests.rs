@@ -9,7 +9,7 @@ use lineside_wire::{
     MembersResult, Parameter, Parameters, RolloutInfo, RunReport, TaskOutput, Tensor, bytes_elements,
     bytes_tensor, chunks, join_tensors, score_report, split_pieces, split_tensors, testing,
 };
-use proptest::{prelude::*, test_runner::RngSeed};
+use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -478,7 +478,7 @@ async fn a_table_fails_if_one_of_its_chunks_does() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(71), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn tensors_that_are_split_and_joined_are_the_same(

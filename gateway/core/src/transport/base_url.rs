@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn no_accepted_headers_break_a_document() {
         let pieces = ["/", "/", "a", "https", "\"", "\\", ":", "%", " ", ",", "é"];
-        let mut random = StdRng::seed_from_u64(1);
+        let mut random = StdRng::seed_from_u64(lineside_testing::seed());
         let mut text = || -> String {
             (0..random.random_range(0..5)).map(|_| pieces[random.random_range(0..pieces.len())]).collect()
         };

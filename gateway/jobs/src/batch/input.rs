@@ -153,7 +153,7 @@ mod tests {
     fn a_cut_list_is_rejected_and_a_damaged_one_has_no_more_requests() {
         let list = format!("[{FIRST},{SECOND}]").into_bytes();
         assert!((0..list.len()).all(|length| ids(&list[..length]).is_err()));
-        for seed in 0..2000 {
+        for seed in lineside_testing::seeds(2000) {
             let (mut random, mut file) = (StdRng::seed_from_u64(seed), list.clone());
             file[random.random_range(0..list.len())] = random.random();
             assert!(ids(&file).unwrap_or_default().len() <= 2, "seed {seed}");

@@ -299,7 +299,7 @@ impl Cluster {
 #[test]
 fn no_day_exceeds_the_limit_and_a_calm_day_reaches_it() {
     for hazard in [Hazard::None, Hazard::Settings, Hazard::Clocks, Hazard::Damage] {
-        for seed in 0..24 {
+        for seed in lineside_testing::seeds(24) {
             let mut cluster = Cluster::new(seed);
             for _ in 0..3 {
                 (0..3000).for_each(|_| cluster.step(hazard));

@@ -181,7 +181,7 @@ fn decode(body: &[u8], wanted: &[String], chunk_bytes: usize) -> Result<Upstream
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*};
     use serde_json::{Value, json};
 
     use super::*;
@@ -242,8 +242,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn outputs_arrive_in_the_wanted_order_however_they_are_sent(
             sent in vec((vec(any::<u8>(), 0..150), any::<bool>()), 0..5),

@@ -1,5 +1,5 @@
 use lineside_wire::task_kind::*;
-use proptest::{prelude::*, test_runner::RngSeed};
+use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
@@ -132,8 +132,6 @@ fn decision_is_the_verdict_or_what_was_found() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(35), ..ProptestConfig::default() })]
-
     #[test]
     fn decision_of_boxes_depends_on_their_labels_alone(mut labels in prop::collection::vec(".{0,12}", 1..40)) {
         let decide = |labels: &[String], score: f32| {

@@ -25,10 +25,10 @@ fn reasoning_is_the_block_at_the_start() {
 
 #[test]
 fn any_split_of_the_output_gives_the_same_parts() {
-    for seed in 0..200_usize {
+    for seed in lineside_testing::seeds(200) {
         let mut hasher = DefaultHasher::new();
         seed.hash(&mut hasher);
-        fuzzing::reasoning(&hasher.finish().to_le_bytes()[..=seed % 8]);
+        fuzzing::reasoning(&hasher.finish().to_le_bytes()[..=seed as usize % 8]);
     }
 }
 

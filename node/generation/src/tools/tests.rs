@@ -238,7 +238,7 @@ fn the_only_call_finishes_the_answer() {
 
 #[test]
 fn any_split_of_random_answers_gives_the_same_result() {
-    for seed in 0..300_u64 {
+    for seed in lineside_testing::seeds(300) {
         let mut state = seed;
         let mut byte = |_| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -2,7 +2,7 @@ use lineside_wire::FaultCode;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::{CLASSIFY, FIND, class, file, params, run, screw, screws, seeded, try_run};
+use super::{CLASSIFY, FIND, class, file, params, run, screw, screws, try_run};
 use crate::geometry::{Tiles, crop};
 
 #[test]
@@ -95,8 +95,6 @@ fn tiles_of_a_classifier_are_listed_as_boxes() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn a_crop_of_any_numbers_is_inside_the_image(
         corners in prop::array::uniform4(prop_oneof![-50.0..250.0_f64, prop::num::f64::ANY]), margin in 0.0..2.0_f64,

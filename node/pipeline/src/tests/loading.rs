@@ -1,6 +1,6 @@
 use proptest::{collection::vec, prelude::*, sample::select};
 
-use super::{CLASSIFY, FIND, file, screws, seeded};
+use super::{CLASSIFY, FIND, file, screws};
 use crate::{
     Pipeline,
     fuzzing::{load, pipeline},
@@ -120,8 +120,6 @@ fn mistakes_in_a_pipeline_of_tensors_are_rejected() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     /// The fuzz target asserts that a graph which loads also finishes.
     #[test]
     fn any_graph_is_rejected_or_runs_to_its_end(

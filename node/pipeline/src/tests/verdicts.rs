@@ -2,7 +2,7 @@ use lineside_wire::{FaultCode, Parameter};
 use proptest::{collection::vec, prelude::*};
 use serde_json::{Value, json};
 
-use super::{CLASSIFY, FIND, NONE_BENT, class, file, params, run, screw, screws, seeded, try_run};
+use super::{CLASSIFY, FIND, NONE_BENT, class, file, params, run, screw, screws, try_run};
 
 #[test]
 fn response_has_each_box_with_its_results_and_every_step() {
@@ -183,8 +183,6 @@ fn heatmap_and_invalid_parameters_are_rejected_by_name() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn verdict_is_that_of_counting_by_hand_whatever_is_listed(
         parts in vec((any::<bool>(), 0.4..1.0_f64), 0..6), bent_max in 0..4_usize, top_k in 1..6_i64, threshold in 0.0..1.0_f64,

@@ -221,7 +221,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::text::testing::seeded;
 
     #[test]
     fn neighbours_of_one_type_join_unless_the_later_begins_an_entity() {
@@ -238,8 +237,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn windows_cover_the_text_and_each_adds_to_it(count in 1_usize..100, room in 1_usize..20, stride in 0_usize..10) {
             let stride = stride.min(room / 2);

@@ -106,7 +106,6 @@ pub(super) mod tests {
         collection::vec,
         prelude::*,
         sample::{Index, select},
-        test_runner::RngSeed,
     };
 
     use super::*;
@@ -181,8 +180,6 @@ pub(super) mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), ..ProptestConfig::default() })]
-
         #[test]
         fn pixels_equal_those_of_the_general_decoder(file in files(12)) {
             prop_assert!(is_read_in_place(&file));

@@ -127,7 +127,6 @@ mod tests {
     use tiff::encoder::{TiffEncoder, colortype::Gray16};
 
     use super::*;
-    use crate::text::testing::seeded;
 
     /// A file of 12 bits, with these values of `NewSubfileType`.
     fn pages(kinds: &[u32]) -> Vec<u8> {
@@ -159,8 +158,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn only_previews_may_follow_a_page(kinds in vec(0_u32..4, 2..5)) {
             let has_page = kinds[1..].iter().any(|kind| kind & 1 == 0);

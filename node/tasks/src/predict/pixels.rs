@@ -109,7 +109,7 @@ impl Elements {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*, sample::select};
 
     use super::*;
 
@@ -138,8 +138,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), ..ProptestConfig::default() })]
-
         #[test]
         fn elements_equal_those_of_the_reference(
             bytes in vec(any::<u8>(), 30), depth in select(vec![1_u32, 3]),

@@ -173,7 +173,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::text::testing::seeded;
 
     #[test]
     fn only_what_begins_as_json_is_parsed() {
@@ -196,8 +195,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn a_text_is_the_same_however_windows_saved_it(text in "[a-z\u{fc}\u{1f600} \r\n]{1,20}") {
             let marked = format!("\u{feff}{text}");

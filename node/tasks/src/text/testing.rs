@@ -11,15 +11,10 @@ use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_wire::{
     Datatype, InferParams, Parameter, Task, Tensor, TensorSpec, bytes_elements, bytes_tensor,
 };
-use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{context::TaskContext, error::TaskError, imply_task, numbers::elements, schema, tasks::Tasks};
-
-pub(crate) fn seeded() -> Config {
-    Config { rng_seed: RngSeed::Fixed(1), ..Config::default() }
-}
 
 pub(crate) fn spec(name: &str, datatype: Datatype, shape: &[i64]) -> TensorSpec {
     TensorSpec { name: name.to_owned(), datatype, shape: shape.to_vec() }

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
     use crate::text::{
         settings::{Keys, keys},
-        testing::{bert, seeded},
+        testing::bert,
     };
 
     fn tokenizer(max_tokens: u32, config: Value) -> TextTokenizer {
@@ -319,8 +319,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn pairs_are_truncated_as_the_library_does_it(first in 0_usize..12, second in 0_usize..12, max in 4_u32..24, left: bool) {
             let ours = tokenizer(max, json!({}));

@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn damaged_log_never_panics() {
-        for seed in 0..1000 {
+        for seed in lineside_testing::seeds(1000) {
             let (random, mut log) = (&mut StdRng::seed_from_u64(seed), LOG.as_bytes().to_vec());
             for _ in 0..40 {
                 let at = random.random_range(0..log.len());

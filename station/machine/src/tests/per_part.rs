@@ -1,6 +1,6 @@
 //! A camera with a trigger wire of its own. Times are in milliseconds.
 
-use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+use proptest::{collection::vec, prelude::*};
 
 use super::*;
 
@@ -108,7 +108,7 @@ fn faulty(gaps: std::ops::Range<i64>, images: std::ops::Range<i64>) -> impl Stra
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(1000))]
 
     /// The timings are those of `docs/reference/stations.md`.
     #[test]

@@ -200,7 +200,7 @@ pub fn fuzz_responses(response: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::*, sample::Index, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*, sample::Index};
 
     use super::*;
 
@@ -238,7 +238,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
         fn values_come_only_from_the_whole_response_to_the_last_request(values in vec(any::<u16>(), 1..=38), cut: Index) {

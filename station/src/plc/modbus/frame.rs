@@ -152,7 +152,7 @@ pub fn fuzz_requests(mut bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+    use proptest::{collection::vec, prelude::*};
 
     use super::*;
 
@@ -206,7 +206,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
         fn write_is_parsed_whole_or_not_at_all(address: u16, values in vec(any::<u16>(), 1..=123), cut in 1_usize..7) {

@@ -133,8 +133,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn it_agrees_with_a_json_parser(document in documents(), noise in any::<Vec<u8>>()) {
             let document = json!([document]);

@@ -186,7 +186,7 @@ fn who_outgrows_a_full_cache_pauses_keeps_its_prefix_and_resumes_before_new_requ
 #[test]
 fn every_request_ends_with_the_tokens_of_a_run_alone() {
     let mut pauses = 0;
-    for seed in 0..200 {
+    for seed in lineside_testing::seeds(200) {
         println!("seed {seed}");
         let mut draws = 0;
         let mut below = |bound: usize| {

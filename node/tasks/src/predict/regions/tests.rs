@@ -13,12 +13,7 @@ use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::json;
 
 use super::*;
-use crate::{
-    predict::image::tests::encode,
-    schema,
-    tasks::Tasks,
-    text::testing::{seeded, spec},
-};
+use crate::{predict::image::tests::encode, schema, tasks::Tasks, text::testing::spec};
 
 const SIZE: [u32; 2] = [23, 17];
 const WHOLE: Region = [0, 0, SIZE[0], SIZE[1]];
@@ -148,8 +143,6 @@ fn tiles(count: u32) -> Vec<Region> {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn a_region_gives_what_its_crop_gives_as_a_file(
         regions in vec(region(), 0..6), channels in select(vec![1_u32, 3, 4]), is_bmp in any::<bool>(),

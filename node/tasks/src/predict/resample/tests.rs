@@ -1,4 +1,4 @@
-use proptest::{prelude::*, sample::select, test_runner::RngSeed};
+use proptest::{prelude::*, sample::select};
 
 use super::*;
 use crate::predict::{
@@ -114,8 +114,6 @@ fn only_large_images_are_split_over_threads() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), ..ProptestConfig::default() })]
-
     #[test]
     fn pixels_equal_those_of_the_reference(
         file in files(120), as_gray: bool, geometry in geometries(), filter in select(FILTERS.to_vec()),

@@ -1,5 +1,5 @@
 use lineside_wire::Datatype::{self, Bool, Bytes, Fp32, Fp64, Int64};
-use proptest::{prelude::*, test_runner::RngSeed};
+use proptest::prelude::*;
 
 use crate::table::{
     cell::{ColumnType, Value},
@@ -246,7 +246,7 @@ fn written(rows: &[Vec<String>], delimiter: u8, style: csv::QuoteStyle) -> Vec<u
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(34), cases: 1000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
     fn records_are_what_another_library_wrote(

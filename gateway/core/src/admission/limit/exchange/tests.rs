@@ -179,9 +179,9 @@ fn in_a_partition_each_side_admits_the_limit_and_the_excess_is_forgiven_afterwar
 
 #[test]
 fn a_client_within_its_limit_is_never_rejected_whatever_the_network_does() {
-    for seed in 0..40 {
-        let (rate, burst) = [(100, 100), (100, 2), (1, 20), (1000, 50), (10, 300)][seed % 5];
-        let mut cluster = Simulation::new(rate, burst, seed as u64);
+    for seed in lineside_testing::seeds(40) {
+        let (rate, burst) = [(100, 100), (100, 2), (1, 20), (1000, 50), (10, 300)][seed as usize % 5];
+        let mut cluster = Simulation::new(rate, burst, seed);
         // The reference: one limiter that sees every request. The client sends all that it admits.
         let exact = cluster.limiter();
         let (mut at, mut sends) = (0, true);
@@ -192,7 +192,7 @@ fn a_client_within_its_limit_is_never_rejected_whatever_the_network_does() {
                 cluster.sides = [0; GATEWAYS].map(|_| rng.random_range(0..2));
                 cluster.latency_max = Duration::from_millis(rng.random_range(0..3000));
             }
-            if rng.random_bool([0.002, 0.02, 1.0][seed % 3]) {
+            if rng.random_bool([0.002, 0.02, 1.0][seed as usize % 3]) {
                 at = rng.random_range(0..GATEWAYS);
             }
             sends ^= rng.random_bool(if sends { 0.002 } else { 0.01 });
