@@ -238,6 +238,16 @@ fn metrics_are_current() {
     check_page("docs/reference/metrics.md", "| Name | Type | Meaning |\n|---|---|---|\n", &blocks);
 }
 
+/// A command that takes a method, a path and the file of a body, and prints the response. The tests do not require curl.
+const HTTP: &str = r#"python3 -c '
+import http.client, sys
+method, path, body = sys.argv[1:]
+gateway = http.client.HTTPConnection("localhost:8080")
+gateway.request(method, path, open(body, "rb").read() or None)
+response = gateway.getresponse()
+sys.stdout.buffer.write(response.read())
+sys.exit(response.status != 200)'"#;
+
 /// `/metrics` of a member that has a sample of every metric: it has a peer, HTTPS, a watched folder, a verdict, a route,
 /// a station and a problem, because its NATS server never responds.
 fn all_metrics() -> String {
@@ -257,17 +267,19 @@ fn all_metrics() -> String {
         "lineside up --config ~/all.toml --models models/repository",
         "$(lineside token create) --name weld --data-dir ~/weld --listen 0.0.0.0:7444 --http 0.0.0.0:8081",
         "(umask 077; echo four plain words > ~/passphrase); lineside backup ~/backups --passphrase-file ~/passphrase",
-        "curl -sf -F image=@models/samples/surface-defects/ok-00.png http://localhost:8080/v2/models/surface-defects/predict",
     ] {
         shell.run(command);
     }
-    shell.run(
-        "curl -sf http://localhost:8080/metrics > ~/metrics
+    shell.run(&format!(
+        "{HTTP} POST /v2/models/surface-defects/predict models/samples/surface-defects/ok-00.png"
+    ));
+    shell.run(&format!(
+        "{HTTP} GET /metrics /dev/null > ~/metrics
          for late in backup_age clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up station_active; do
              grep -q ^lineside_$late ~/metrics
          done
          cat ~/metrics",
-    )
+    ))
 }
 
 /// Runs the binary, which must succeed, and returns its output.

@@ -86,9 +86,7 @@ fn with_a_library_each_version_is_opened() {
     let home = repository(&[("add/model.toml", "[limits.max_shape]\nx = [1]\n")]);
     fs::create_dir_all(home.path().join("sum")).unwrap();
     fs::rename(home.path().join("add/1"), home.path().join("sum/1")).unwrap();
-    let library = lineside_node_runtime::library::ensure(None, &mut |_| {})
-        .expect("these tests need ONNX Runtime")
-        .path;
+    let library = crate::tests::onnx::library();
     let opening = Opening { library, trial: None };
     let examination = examine(home.path(), Some(&opening)).unwrap();
     let add = &examination.models[0];

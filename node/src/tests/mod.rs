@@ -13,7 +13,7 @@ pub(crate) mod idle;
 mod isolation;
 mod line;
 mod load_check;
-mod onnx;
+pub(crate) mod onnx;
 mod overload;
 mod pipelines;
 mod reload;

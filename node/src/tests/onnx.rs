@@ -1,6 +1,6 @@
 //! The sample models on the real ONNX Runtime.
 
-use std::{fs, path::PathBuf, sync::OnceLock};
+use std::{fs, path::PathBuf};
 
 use bytes::Bytes;
 use half::{bf16, f16};
@@ -8,6 +8,7 @@ use lineside_node_runtime::{
     backend::{Backend, OnnxRuntime, Options},
     library,
 };
+use lineside_testing::Prerequisite;
 use lineside_wire::{
     AlignedBuffer, Datatype, Executed, FaultCode, ModelState, NodeId, Tensor, TensorSpec, bytes_tensor,
 };
@@ -20,12 +21,14 @@ use super::{
 use crate::{Node, NodeConfig, NodeError};
 
 /// The library: the one that this machine has, else the pinned one.
-pub(super) fn library() -> PathBuf {
-    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    let find = || library::ensure(None, &mut |line| println!("{line}")).map(|found| found.path);
-    LIBRARY
-        .get_or_init(|| find().unwrap_or_else(|error| panic!("these tests need ONNX Runtime: {error}")))
-        .clone()
+pub(crate) fn library() -> PathBuf {
+    static LIBRARY: Prerequisite<PathBuf> = Prerequisite::new(|| {
+        let found = library::ensure(None, &mut |line| println!("{line}"));
+        found
+            .map(|found| found.path)
+            .map_err(|error| format!("{error}\n  why: {}\n  fix: {}", error.why(), error.remedy()))
+    });
+    LIBRARY.get().clone()
 }
 
 pub(super) fn models() -> PathBuf {

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lineside_mesh::Outbound;
+use lineside_node_repository::{ClusterModels, WithheldVersion};
 use lineside_testing::{PATIENCE, eventually};
 use lineside_wire::{
     Empty, Executed, FaultCode, Health, ModelInfo, ModelParams, ModelState, ModelVersion, ModelsResult,
@@ -320,10 +321,13 @@ async fn the_end_of_a_node_waits_for_its_threads() {
 async fn a_session_runs_on_its_own_thread_and_yields_to_the_network() {
     let workshop = Workshop::with(&[("saw.onnx", "echo")]);
     let _floor = floor(&workshop, 1, 9).await;
+    // Under `nice`, a thread inherits a higher value, which only a privileged process can lower.
+    let inherited = rustix::process::getpriority_process(None).unwrap();
+    let is_expected = |nice: &str| [5, inherited.max(5)].contains(&nice.parse::<i32>().unwrap());
     let is_nice = |task: std::path::PathBuf| {
         let stat = std::fs::read_to_string(task.join("stat")).unwrap_or_default();
         let Some((head, fields)) = stat.rsplit_once(") ") else { return false };
-        head.ends_with("(lineside-saw-0") && fields.split(' ').nth(16) == Some("5")
+        head.ends_with("(lineside-saw-0") && fields.split(' ').nth(16).is_some_and(is_expected)
     };
     let any =
         async || std::fs::read_dir("/proc/self/task").unwrap().any(|task| is_nice(task.unwrap().path()));
@@ -351,4 +355,20 @@ async fn many_calls_at_once_are_all_answered_and_leave_nothing_behind() {
     }
     assert!(fixture.node.finished(PATIENCE).await);
     assert_eq!((fixture.node.load().running, fixture.node.load().queued), (0, 0));
+}
+
+#[tokio::test]
+async fn cluster_models_are_accepted_by_value_and_by_reference() {
+    let workshop = Workshop::with(&[("press.onnx", "hold")]);
+    let fixture = floor(&workshop, 1, 1).await;
+    let (name, reason) = ("press".parse().unwrap(), Some("removed".to_owned()));
+    let withheld = vec![WithheldVersion { name, version: ModelVersion(1), reason }];
+    let is_served = || fixture.node.models().iter().any(|model| model.state == ModelState::Ready);
+    assert!(is_served());
+    fixture.node.set_cluster_models(ClusterModels { withheld, ..ClusterModels::default() });
+    eventually("the version is withheld", async || !is_served()).await;
+
+    let empty = &ClusterModels::default();
+    fixture.node.set_cluster_models(empty);
+    eventually("the version serves again", async || is_served()).await;
 }

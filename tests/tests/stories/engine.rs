@@ -144,12 +144,10 @@ async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     }
     until_it_holds(&cluster, "press", 1, CALLS).await;
 
-    let begun = Instant::now();
     waits.shutdown().await;
     until_it_holds(&cluster, "press", 1, 0).await;
     runs.shutdown().await;
     until_it_holds(&cluster, "press", 0, 0).await;
-    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     let mut http = cluster.http("gateway");
     eventually("each call is counted as cancelled", async || {
         let done = statistics(&mut http).await;

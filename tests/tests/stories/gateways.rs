@@ -1,10 +1,24 @@
 //! What a gateway does for the whole cluster: models everywhere, keys that end, settings that change while it serves, HTTPS.
 
-use std::{fs, path::PathBuf, process::Command, time::Duration};
+use std::{
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{
+    Request, Version,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::{net::TcpStream, task::JoinSet, time::Instant};
+use tokio_rustls::TlsConnector;
 
 const SUM: Addends = Addends::new(2.0, 3.0);
 
@@ -161,6 +175,35 @@ async fn limits_change_while_the_gateway_serves_and_a_broken_file_changes_nothin
     .await;
 }
 
+/// Posts to `localhost`, trusting only `ca_file`, and returns the response's HTTP version and body.
+async fn add_by_https(
+    ca_file: &Path,
+    port: u16,
+    alpn: &str,
+    body: &Value,
+) -> Result<(Version, String), Box<dyn Error>> {
+    let mut tls = Arc::unwrap_or_clone(lineside_certs::outside_client_config(ca_file)?);
+    tls.alpn_protocols = vec![alpn.as_bytes().to_vec()];
+    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    let stream = TlsConnector::from(Arc::new(tls)).connect("localhost".try_into()?, stream).await?;
+    assert_eq!(stream.get_ref().1.alpn_protocol(), Some(alpn.as_bytes()));
+    let (host, path) = (format!("localhost:{port}"), "/v2/models/add/infer");
+    let body = Full::new(Bytes::from(body.to_string()));
+    let mut tasks = JoinSet::new();
+    let response = if alpn == "h2" {
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+        tasks.spawn(connection);
+        sender.send_request(Request::post(format!("https://{host}{path}")).body(body)?).await?
+    } else {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tasks.spawn(connection);
+        sender.send_request(Request::post(path).header("host", host).body(body)?).await?
+    };
+    let (head, body) = response.into_parts();
+    let text = String::from_utf8(body.collect().await?.to_bytes().to_vec())?;
+    if head.status.is_success() { Ok((head.version, text)) } else { Err(text.into()) }
+}
+
 #[tokio::test]
 async fn a_gateway_serves_https_with_a_certificate_of_the_cluster() {
     let cluster = TestCluster::founded(&["add"], Plan::up("press").set("gateway.tls", "cluster")).await;
@@ -173,21 +216,14 @@ async fn a_gateway_serves_https_with_a_certificate_of_the_cluster() {
         {"name": "a", "datatype": "FP32", "shape": [1], "data": [2.0]},
         {"name": "b", "datatype": "FP32", "shape": [1], "data": [3.0]},
     ]});
-    let curl = |version: &str| {
-        let mut curl = Command::new("curl");
-        curl.args(["-sS", "--fail", version, "--cacert"]).arg(&file).args(["-w", "\n%{http_version}", "-d"]);
-        curl.arg(body.to_string()).arg(format!("https://localhost:{port}/v2/models/add/infer"));
-        let output = curl.output().expect("curl is there");
-        if output.status.success() {
-            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-        } else {
-            Err(String::from_utf8_lossy(&output.stderr).into_owned())
-        }
-    };
-    let said = eventually("HTTPS is served", async || curl("--http2")).await;
-    assert!(said.contains("\"data\":[5.0]") && said.ends_with("\n2"), "{said}");
-    let said = curl("--http1.1").unwrap();
-    assert!(said.contains("\"data\":[5.0]") && said.ends_with("\n1.1"), "{said}");
+    for (alpn, version) in [("h2", Version::HTTP_2), ("http/1.1", Version::HTTP_11)] {
+        let (served, text) = eventually("HTTPS is served", async || {
+            add_by_https(&file, port, alpn, &body).await.map_err(|error| error.to_string())
+        })
+        .await;
+        assert_eq!(served, version);
+        assert!(text.contains("\"data\":[5.0]"), "{text}");
+    }
     // Plain HTTP is served beside it, on the same port.
     assert_eq!(add_by_http(&mut cluster.http("press"), SUM, &[]).await.unwrap().status, 200);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lineside_tests::{Addends, Http, Plan, TestCluster, add_by_http, eventually};
 use serde_json::json;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::task::JoinSet;
 
 const SUM: Addends = Addends::new(2.0, 3.0);
 
@@ -127,15 +127,14 @@ async fn a_full_cluster_says_busy_at_once_and_serves_again_when_it_has_room() {
 #[tokio::test]
 async fn a_passed_deadline_is_an_answer_in_time() {
     let mut cluster = TestCluster::empty(&["slow-add"]).await;
-    cluster.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    // Longer than the client waits, so only the request's own deadline can produce a response.
+    let gateway = Plan::gateway("gateway").set("gateway.deadline", "1h").set("gateway.deadline_max", "1h");
+    cluster.start_all([gateway, Plan::node("press")]).await;
     let mut http = cluster.http("gateway");
     let slowly = SUM.endlessly();
-    let begun = Instant::now();
     let answer = add_by_http(&mut http, slowly, &[("x-request-timeout-ms", "150")]).await.unwrap();
     assert_eq!(answer.status, 504, "{}", answer.text());
     assert!(answer.json()["code"].as_str().is_some_and(|code| code.starts_with("DEADLINE_EXCEEDED")));
-    // With room for a freeze. `what_cannot_be_done_in_time_is_not_begun` allows 100 ms.
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
     // The node stops what nobody waits for: otherwise its only session would never be free.
     eventually("the session is free", async || {
