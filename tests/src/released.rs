@@ -9,7 +9,9 @@ pub enum Release {
     First,
     /// Commit 75b7c0f.
     Second,
-    /// Commit 0fd72e1.
+    /// Commit 0fd72e1, version 0.4.0.
+    Fourth,
+    /// Commit 2bf49e9, version 0.5.0.
     Latest,
 }
 
@@ -30,7 +32,8 @@ impl Release {
         match self {
             Self::First => "2551ced",
             Self::Second => "75b7c0f",
-            Self::Latest => "0fd72e1",
+            Self::Fourth => "0fd72e1",
+            Self::Latest => "2bf49e9",
         }
     }
 }

@@ -1,4 +1,4 @@
-"""A plant moves from 0.4.0 to this release while it runs, and loses nothing that it has stored."""
+"""A plant moves from 0.4.0 or 0.5.0 to this release while it runs, and loses nothing that it has stored."""
 
 import contextlib
 import json
@@ -87,8 +87,9 @@ def plant(tmp_path):
         yield cleanup.enter_context(Plant(tmp_path, camera))
 
 
-def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path):
-    plant.start(subprocess.check_output([ROOT / "tests/released/binary", "0fd72e1"], text=True).strip())
+@pytest.mark.parametrize("commit", ["0fd72e1", "2bf49e9"])
+def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path, commit):
+    plant.start(subprocess.check_output([ROOT / "tests/released/binary", commit], text=True).strip())
     press = plant["press"]
     good = folder(tmp_path / "good", range(GOOD_IMAGES))
     press.command("models", "teach", "plates", "--good", good, *SMALL, timeout=TIMEOUT_S)
@@ -126,7 +127,7 @@ def test_an_upgrade_under_load_then_a_standby_and_a_backup(plant, tmp_path):
     records = plant.check(load, records)
     for verdict in ["OK", "NOK"]:
         scores = [result["score"] for result in load.results.values() if result["result"] == verdict]
-        assert max(scores) - min(scores) < 0.01, "the model that 0.4.0 taught scores a part as it did"
+        assert max(scores) - min(scores) < 0.01, "the model that the release taught scores a part as it did"
 
     (passphrase := tmp_path / "passphrase").touch(0o600)
     passphrase.write_text("four plain short words\n")
