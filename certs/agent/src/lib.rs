@@ -28,6 +28,7 @@
 //! This crate depends on no model format or HTTP.
 
 mod agent;
+mod compat;
 mod expired;
 mod host;
 mod list_sync;
