@@ -2,6 +2,8 @@
 
 A baseline is a folder with one sorted file per crate. Each line is a fact: path, kind, value and `cfg` condition, separated by
 tabs. `crate` stands for the file's crate. A path that starts with `~` belongs to a type that only signatures expose.
+
+A baseline may be partial: that of 0fd72e1 lists only exhaustive types that 2bf49e9 lacks and that exist for 0fd72e1's users.
 """
 
 import re

@@ -84,7 +84,9 @@ def change(fact: Fact, new: Api) -> Finding | None:
     compatible = [candidate for candidate in candidates if is_compatible(fact, candidate)]
     if not compatible:
         subject = "shape" if fact.kind == "exhaustive" else fact.kind
-        problem = f"changed its {subject}\n    was: {fact.value or '(no bounds)'}\n    now: {candidates[0].value or '(no bounds)'}"
+        problem = (
+            f"changed its {subject}\n    was: {fact.value or '(no bounds)'}\n    now: {candidates[0].value or '(no bounds)'}"
+        )
         return Finding(candidates[0].location, fact.path, problem, "Restore it, and give the new form a name of its own")
     if not fact.condition.implies(available := any_of(compatible)):
         return Finding(compatible[0].location, fact.path, f"now needs cfg({available})", "Provide it wherever the release does")

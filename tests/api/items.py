@@ -5,11 +5,10 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from pathlib import Path
 
-from tree_sitter import Node
-
 from conditions import ALWAYS, Condition, from_predicate
 from crates import Crate
 from tokens import Token, contents, split
+from tree_sitter import Node
 
 TYPE_KINDS = ("struct", "enum", "union", "trait")
 

@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tree_sitter import Node
-
 import macros
 from conditions import Condition
 from crates import library_crates
@@ -15,6 +13,7 @@ from items import TYPE_KINDS, Item
 from resolver import NAMESPACES, Workspace
 from syntax import SourceError, child_of_type, children, first_error, imports, name_of, optional, parse, required, segments, text
 from tokens import tokenize
+from tree_sitter import Node
 
 # Foreign macros that declare nothing public unless their input has a `pub`.
 FOREIGN_MACROS = {"compile_error", "task_local", "thread_local"}

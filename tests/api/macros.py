@@ -7,7 +7,13 @@ from dataclasses import dataclass
 from syntax import SourceError, parse
 from tokens import LITERAL, Group, Token, contents, join, split, tokenize
 
-SINGLE_TOKENS = {"tt": ".*", "ident": r"(r#)?[^\W\d]\w*", "lifetime": r"'\w+", "block": r"\{.*", "literal": f"{LITERAL}|true|false"}
+SINGLE_TOKENS = {
+    "tt": ".*",
+    "ident": r"(r#)?[^\W\d]\w*",
+    "lifetime": r"'\w+",
+    "block": r"\{.*",
+    "literal": f"{LITERAL}|true|false",
+}
 AFTER_TYPE = r"=>|[,=|;:>]|>>|as|where|[\[{].*"
 # For each longer fragment: source in which it must parse, and the tokens that the Rust Reference allows after it.
 FRAGMENTS = {

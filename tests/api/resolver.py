@@ -60,15 +60,14 @@ class Workspace:
             target = {"crate": root, "self": module, "super": module.parent}[name]
             return [Binding(target, root)] if target and namespace == "type" else []
         key = (module, f"{namespace} {name}")
+        entries = module.scope.get(name, [])
+        found = [Binding(item, item, item.condition) for item, _ in entries if NAMESPACES.get(item.kind) == namespace]
         if key in visited:
-            return []
+            return found
         visited |= {key}
-        found = []
-        for item, path in module.scope.get(name, []):
+        for item, path in entries:
             if path:
                 found += [imported(binding, item) for binding in self.resolve(module, path, namespace, visited)]
-            elif NAMESPACES[item.kind] == namespace:
-                found.append(Binding(item, item, item.condition))
         if not found:
             for use, source in self.globs(module, visited):
                 bindings = self.lookup(source, name, namespace, visited) if isinstance(source, Item) else []

@@ -7,11 +7,10 @@ sorted `where` clause.
 import re
 from dataclasses import dataclass, field, replace
 
-from tree_sitter import Node
-
 from items import TYPE_KINDS, Item
 from resolver import Workspace
 from syntax import SourceError, child_of_type, children, name_of, optional, required, segments, text
+from tree_sitter import Node
 
 PRIMITIVE = re.compile(r"[iu](8|16|32|64|128|size)|f32|f64|bool|char|str|_")
 # Printed without their module: the prelude, and the traits that the prelude derives.
@@ -113,8 +112,10 @@ class Printer:
             case "bounded_type" | "abstract_type" | "dynamic_type":
                 keyword = re.match(r"(impl|dyn)\b", text(node))
                 return (f"{keyword[0]} " if keyword else "") + " + ".join(sorted(self.summands(node)))
-            case "removed_trait_bound":
-                return "?Sized"
+            case "removed_trait_bound" | "unit_type":
+                return "".join(text(node).split())
+            case "call_expression" if (length := self.table_length(node)) is not None:
+                return str(length)
             case "integer_literal":
                 return str(integer(text(node)))
             case "attribute_item" | "line_comment" | "block_comment":
@@ -125,6 +126,14 @@ class Printer:
 
     def each(self, node: Node) -> list[str]:
         return [printed for child in children(node) if (printed := self.print(child))]
+
+    def table_length(self, call: Node) -> int | None:
+        """Evaluates `TABLE.len()`, so that the contents of a constant array do not become part of a type."""
+        for binding in self.workspace.resolve(self.item.module, segments(text(call).removesuffix(".len()")), "value"):
+            value = optional(binding.target.node, "value") if isinstance(binding.target, Item) else None
+            if value and value.type == "array_expression" and not optional(value, "length"):
+                return len(children(value))
+        return None
 
     def summands(self, node: Node) -> list[str]:
         if node.type in ("bounded_type", "abstract_type", "dynamic_type"):
