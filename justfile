@@ -34,10 +34,10 @@ alerts:
 test:
     tests/timed cargo test --workspace --no-fail-fast
 
-# The same beside busy loops, frozen now and then as the seed says. Further arguments go to the test binaries.
-stress seed=choose("6", "123456789") *args="":
+# Suites, or else the Rust tests, beside busy loops and frozen now and then: `just stress [SEED] [SUITE... | FILTER...]`.
+stress *args="":
     cargo test --workspace --no-run --quiet
-    python3 -B tests/stress.py --seed {{seed}} tests/timed cargo test --workspace --no-fail-fast -- {{args}}
+    tests/stress {{args}}
 
 # Builds a release from its commit, for the upgrade tests: e.g. `just build-release 0fd72e1`.
 build-release commit:

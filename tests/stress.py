@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from time import monotonic, sleep
 
@@ -54,16 +55,16 @@ def is_paused(pid: int) -> bool:
     return any(is_stopped(int(thread)) for thread in os.listdir(f"/proc/{pid}/task"))
 
 
-def descendants(root: int) -> list[int]:
-    """Lists the process and all below it, parents first."""
+def generations(root: int) -> Iterator[list[int]]:
+    """Lists the process, then its children, then theirs."""
     children: dict[int, list[int]] = {}
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         with suppress(OSError):
             children.setdefault(int(status(pid)["PPid"]), []).append(pid)
-    found = [root]
-    for pid in found:
-        found += children.get(pid, [])
-    return found
+    generation = [root]
+    while generation:
+        yield generation
+        generation = [child for pid in generation for child in children.get(pid, [])]
 
 
 def resume(pid: int) -> None:
@@ -73,18 +74,24 @@ def resume(pid: int) -> None:
 
 @contextmanager
 def frozen(root: int, includes_members: bool) -> Iterator[None]:
-    """Stops parents first and resumes them last, so that a process which a test pauses itself stays paused."""
+    """Stops parents first and resumes them last, so that a process which a test pauses itself stays paused.
+
+    That also hides the freeze from `nsenter` and `script`, which stop themselves for good when they see their child stop.
+    """
     with ExitStack() as stack:
-        for pid in descendants(root):
-            with suppress(OSError):  # It has exited.
-                is_test = os.getpgid(pid) == root
-                if not (is_test or includes_members) or is_paused(pid):
-                    continue
-                stack.callback(resume, pid)
-                os.kill(pid, signal.SIGSTOP)
-                deadline = monotonic() + STOP_TIMEOUT
-                while is_test and not is_stopped(pid) and monotonic() < deadline:
-                    sleep(0.001)
+        for generation in generations(root):
+            stopping = []
+            for pid in generation:
+                with suppress(OSError):  # It has exited.
+                    if (includes_members or os.getpgid(pid) == root) and not is_paused(pid):
+                        stack.callback(resume, pid)
+                        os.kill(pid, signal.SIGSTOP)
+                        stopping.append(pid)
+            deadline = monotonic() + STOP_TIMEOUT
+            for pid in stopping:
+                with suppress(OSError):
+                    while not is_stopped(pid) and monotonic() < deadline:
+                        sleep(0.001)
         yield
 
 
@@ -94,8 +101,10 @@ def running(command: list[str]) -> Iterator[subprocess.Popen[bytes]]:
         try:
             yield process
         finally:
-            if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
+            # The servers of a suite have sessions of their own, and would outlive its process group.
+            for pid in chain.from_iterable(generations(process.pid)) if process.poll() is None else []:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
 
 
 def run(command: list[str], freezes: Iterator[Freeze], loops: int) -> tuple[int, int]:

@@ -1,8 +1,11 @@
 """The stress runner freezes what its command starts, and leaves the command's own pauses alone."""
 
+import os
+import shutil
 import subprocess
 import sys
 
+import pytest
 from harness import ROOT
 
 COMMAND = """
@@ -22,3 +25,15 @@ def test_members_are_frozen_and_resumed_and_the_exit_code_is_the_command_s():
     done = subprocess.run([*stress, sys.executable, "-c", COMMAND], capture_output=True, text=True, timeout=120)
     assert done.returncode == 7, done.stderr
     assert "seed 4 FAILED" in done.stderr
+
+
+@pytest.mark.parametrize(("name", "output"), [("loom", "== loom passed"), ("loom::", "--no-fail-fast -- loom::")])
+def test_a_name_is_a_suite_or_else_a_filter_of_the_rust_tests(tmp_path, name, output):
+    (tests := tmp_path / "tests").mkdir()
+    for script in ["stress", "stress.py", "queue", "needs"]:
+        shutil.copy(ROOT / "tests" / script, tests)
+    (tests / "suites").write_text("check 1 loom shared - true\n")
+    (tests / "timed").write_text('#!/bin/sh\necho "$@"\n')
+    (tests / "timed").chmod(0o755)
+    done = subprocess.run([tests / "stress", "4", name], env={"PATH": os.environ["PATH"]}, capture_output=True, text=True)
+    assert output in done.stdout and "seed 4 passed" in done.stderr, done
