@@ -5,9 +5,10 @@ import { execFileSync } from "node:child_process";
 import { mkdirSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { after, afterEach, test } from "node:test";
 
 import { HOST, IS_FULL, IS_PLANT, OUT, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
+import { watchFaults } from "./faults.js";
 
 const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
 const { chromium } = modules("playwright-core");
@@ -19,19 +20,18 @@ const quiet = ["--disable-background-networking", "--disable-component-update", 
 // Chromium takes no certificate from the environment.
 const ofPlant = IS_PLANT ? ["--ignore-certificate-errors", `--host-resolver-rules=MAP ${HOST} 127.0.0.1, MAP *.internal 127.0.0.1`] : [];
 export const browser = await chromium.launch({ executablePath: browserPath, args: [...quiet, ...ofPlant] });
-/** What no page may ever do. @type {string[]} */
+/** The faults of all tabs since the last test. @type {string[]} */
 export const faults = [];
+export const assertNoFaults = () => assert.deepEqual(faults.splice(0), []);
+afterEach(assertNoFaults);
 after(() => browser.close());
 mkdirSync(join(OUT, "screenshots"), { recursive: true });
 
 /** A test of visitors without a key, or of gateways with settings of their own. A plant has neither. */
 export const testOutsidePlant = IS_PLANT ? () => {} : test;
 
-/** What a browser logs while the page finds out that it needs a key. */
-const KEYLESS = /\/rpc\/ws' failed|status of 401 .*\/(v2|rpc)$/;
-
-/** The keys of sessions that a test has logged out of. */
-const endedKeys = new Set();
+/** By tab, its responses with a status of 400 or more. */
+const errorResponses = new WeakMap();
 
 /** A tab that writes down what must not happen in it. In a plant it is a guest's, unless it has a login link or `isKeyless`. */
 export async function open(address, { isKeyless = false, ...options } = {}) {
@@ -43,20 +43,9 @@ export async function open(address, { isKeyless = false, ...options } = {}) {
   const page = await context.newPage();
   page.setDefaultTimeout(30_000);
   const own = new URL(address).host;
-  const lastKeyByUrl = new Map();
-  page.on("console", (message) => {
-    // A poll that is in flight during a logout is rightly rejected.
-    if (message.text().includes("status of 401") && endedKeys.has(lastKeyByUrl.get(message.location().url))) return;
-    const fault = `${message.text()} ${message.location().url}`;
-    if (message.type() === "error" && !(IS_PLANT && KEYLESS.test(fault))) faults.push(fault);
-  });
-  page.on("pageerror", (error) => faults.push(error.message));
-  page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
-  page.on("request", (request) => {
-    lastKeyByUrl.set(request.url(), request.headers()["x-api-key"]);
-    const url = new URL(request.url());
-    if (url.host !== own && url.protocol !== "blob:") faults.push(`a request to ${url}`);
-  });
+  watchFaults(page, own, (fault) => faults.push(fault));
+  errorResponses.set(page, []);
+  page.on("response", (response) => response.status() >= 400 && errorResponses.get(page).push(response));
   const [root, view] = address.split("#");
   const guestKey = !isKeyless && !/#(login|code)=/.test(address) && guestKeys.get(own);
   await page.goto(guestKey ? `${root}#login=${guestKey}` : address);
@@ -78,12 +67,12 @@ export async function go(page, view) {
 
 /** Logs out, and waits for the reload that follows. */
 export async function logOut(page) {
-  endedKeys.add(await keyOf(page));
   await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: "Log out" }).click()]);
 }
 
-/** Drops the faults that a test provoked: a browser logs each failed request. */
-export const expected = (pattern) => faults.splice(0, faults.length, ...faults.filter((fault) => !pattern.test(fault)));
+/** Waits until a tab has had a response with this status, from a path that matches. */
+export const assertStatus = (page, path, status) =>
+  until(`a ${status} from ${path}`, () => errorResponses.get(page).some((response) => response.status() === status && path.test(new URL(response.url()).pathname)));
 
 export async function assertAccessible(page, what) {
   if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(readFileSync(AXE, "utf8"));

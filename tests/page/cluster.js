@@ -3,7 +3,7 @@
 import { spawn, execFileSync } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { appendFileSync, cpSync, mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { appendFileSync, cpSync, mkdirSync, openSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { join, resolve } from "node:path";
 
@@ -16,6 +16,10 @@ export const OUT = IS_PLANT ? join(process.env.PLANT, "page") : join(ROOT, "targ
 /** Whether the checks of every view run in all languages and colour schemes, as in `just check-all`. */
 export const IS_FULL = "PAGE_FULL" in process.env;
 const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
+
+const PATIENT = Object.fromEntries(readFileSync(join(ROOT, "tests/patient.env"), "utf8").match(/^LINESIDE.*/gm).map((line) => line.split("=")));
+/** For members that must detect a dead or silent peer: the product's timeouts, and only the fixed queue limit. */
+export const DETECTING = { LINESIDE__NODE__ADAPTIVE: PATIENT.LINESIDE__NODE__ADAPTIVE };
 
 const SERVED = [
   ...["add", "embed", "part-finder", "surface-defects", "tray-inspection", "vibration-anomaly"].map((name) => `repository/${name}`),
@@ -78,19 +82,28 @@ export class Cluster {
   proxies = [];
   guestKey = "";
 
-  constructor(home = join(OUT, "cluster")) {
+  /** `settings` are environment variables of the members, so they override files and pushed settings. */
+  constructor(home = join(OUT, "cluster"), settings = PATIENT) {
     this.home = home;
+    this.settings = settings;
     rmSync(this.home, { recursive: true, force: true });
     mkdirSync(this.home, { recursive: true });
     const models = process.env.LINESIDE_PAGE_MODELS?.split(":") ?? SERVED.map((name) => join(ROOT, "models", name));
     for (const model of models) cpSync(model, join(this.home, "models", model.split("/").at(-1)), { recursive: true });
     // What a model calls things is its own affair, and must stay text.
-    const settings = join(this.home, "models/marks/model.toml");
-    writeFileSync(settings, readFileSync(settings, "utf8").replace('"mark"', `'<img src=x onerror="alert(1)">'`));
+    const marks = join(this.home, "models/marks/model.toml");
+    writeFileSync(marks, readFileSync(marks, "utf8").replace('"mark"', `'<img src=x onerror="alert(1)">'`));
     // One more entry of ONNX metadata, by which it counts as taught without bad images.
     const field = (key, bytes) => Buffer.concat([Buffer.from([key, bytes.length]), Buffer.from(bytes)]);
     const entry = Buffer.concat([field(0x0a, "lineside.teaching.bad_images"), field(0x12, "0")]);
     appendFileSync(join(this.home, "models/anomaly/model.onnx"), field(0x72, entry));
+  }
+
+  /** Removes all other models, which every member would load. */
+  keepModels(...names) {
+    const models = join(this.home, "models");
+    for (const name of readdirSync(models)) if (!names.includes(name)) rmSync(join(models, name), { recursive: true });
+    return this;
   }
 
   /**
@@ -101,7 +114,7 @@ export class Cluster {
     const ports = this.members.get(name)?.ports ?? ["--listen", await reservedAddress(), "--http", await reservedAddress()];
     const data = `${this.home}/${name}`;
     const command = [BINARY, ...role, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
-    const env = { ...process.env, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
+    const env = { ...process.env, ...this.settings, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
     if (IS_PLANT) env.LINESIDE_CONFIG = join(process.env.PLANT, "lineside.toml");
     const [program, ...args] = onTerminal ? ["script", "-qefc", command.join(" "), `${data}.terminal`] : command;
     const started = spawn(program, args, { env, stdio: ["ignore", "ignore", openSync(`${data}.log`, "a")], detached: true });
@@ -173,7 +186,8 @@ export class Cluster {
 
   /** Runs a command on the machine of `press`. */
   run(...args) {
-    return execFileSync(BINARY, [...args, "--data-dir", `${this.home}/press`], { encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }).trim();
+    const env = { ...process.env, LINESIDE_TEST_PATIENT: PATIENT.LINESIDE_TEST_PATIENT };
+    return execFileSync(BINARY, [...args, "--data-dir", `${this.home}/press`], { env, encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }).trim();
   }
 
   /** Ends a member without a word, as a power cut does; or stops it, and its connections stand. */

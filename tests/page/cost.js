@@ -21,7 +21,8 @@ function computed(pid) {
 
 const pause = (seconds) => new Promise((done) => setTimeout(done, seconds * 1000));
 
-const cluster = new Cluster();
+// A benchmark keeps the product's defaults.
+const cluster = new Cluster(undefined, {});
 try {
   await cluster.start("press");
   for (const name of ["weld", "paint"]) await cluster.start(name, cluster.run("token", "create").split(" ").slice(1));

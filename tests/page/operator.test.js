@@ -2,11 +2,11 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { after, test } from "node:test";
 
-import { expected, faults, go, logOut, open, shot, testOutsidePlant } from "./browser.js";
+import { assertStatus, go, logOut, open, shot, testOutsidePlant } from "./browser.js";
 import { Cluster, IS_PLANT, OUT, ROOT, until } from "./cluster.js";
 
 const PIPELINE = "tray-inspection";
@@ -63,10 +63,7 @@ async function openPart(part) {
   return page.getByRole("dialog");
 }
 
-const models = join(cluster.home, "models");
-for (const name of readdirSync(models)) {
-  if (![PIPELINE, "part-finder", "surface-defects"].includes(name)) rmSync(join(models, name), { recursive: true });
-}
+cluster.keepModels(PIPELINE, "part-finder", "surface-defects");
 await cluster.start("press");
 await cluster.start("weld", cluster.run("token", "create").split(" ").slice(1));
 await cluster.settle();
@@ -211,8 +208,7 @@ test("a login link works once", async () => {
   const second = await open(link);
   await second.getByRole("alert").filter({ hasText: /link|code/ }).waitFor();
   assert.equal(await button(second, "Log out").count(), 0);
-  assert.match(faults.join(), /status of 401/);
-  expected(/status of 401/);
+  await assertStatus(second, /login/, 401);
   await Promise.all([first, second].map((tab) => tab.context().close()));
 });
 
@@ -230,8 +226,4 @@ testOutsidePlant("who is not logged in is offered no change and sees no record",
     assert.deepEqual(await changes.or(page.getByText(/Drop a (model|new version)/)).allInnerTexts(), [], view);
     assert.equal(await page.locator("a.part").or(page.getByText("A-4")).count(), 0, view);
   }
-});
-
-test("no page threw an error or ran a user's text", () => {
-  assert.deepEqual(faults, []);
 });

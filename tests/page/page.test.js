@@ -7,8 +7,8 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, browser, faults, go, open, shot, testOutsidePlant } from "./browser.js";
-import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { assertAccessible, assertFits, browser, go, open, shot, testOutsidePlant } from "./browser.js";
+import { Cluster, DETECTING, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
@@ -354,32 +354,42 @@ test("a cordoned machine takes no work until it is told to", async () => {
 });
 
 test("a killed machine is silent, then down, and works again when it is back", async () => {
-  await go(page, "overview");
+  const pair = new Cluster(join(OUT, "killed"), DETECTING).keepModels("add");
   let isOver = false;
-  const body = JSON.stringify({ a: [1], b: [2] });
-  const load = (async () => {
-    while (!isOver) await fetch(`${cluster.http("press")}/v2/models/add/generate`, { method: "POST", body }).then((answer) => answer.text());
-  })();
-  await page.getByRole("article", { name: "add" }).getByText("Requests per second").waitFor();
-  await shot(page, "overview");
-  const began = Date.now();
-  const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
-  cluster.kill("weld");
-  await page.getByRole("heading", { name: /weld (has not responded|has been down)/ }).waitFor();
-  const silent = since();
-  await page.getByRole("heading", { name: /weld has been down/ }).waitFor();
-  console.log(`weld: silent after ${silent}, down after ${since()}`);
-  await shot(page, "down");
-  isOver = true;
-  await load;
-  await cluster.start("weld");
-  await page.getByRole("heading", { name: "Everything is healthy" }).waitFor();
+  try {
+    await pair.start("press");
+    await pair.start("weld", pair.run("token", "create").split(" ").slice(1));
+    await pair.settle();
+    const tab = await open(`${pair.http("press")}/`);
+    const body = JSON.stringify({ a: [1], b: [2] });
+    const load = until("the load ends", async () => {
+      await (await fetch(`${pair.http("press")}/v2/models/add/generate`, { method: "POST", body })).text();
+      return isOver;
+    });
+    await tab.getByRole("article", { name: "add" }).getByText("Requests per second").waitFor();
+    await shot(tab, "overview");
+    const began = Date.now();
+    const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
+    pair.kill("weld");
+    await tab.getByRole("heading", { name: /weld (has not responded|has been down)/ }).waitFor();
+    const silent = since();
+    await tab.getByRole("heading", { name: /weld has been down/ }).waitFor();
+    console.log(`weld: silent after ${silent}, down after ${since()}`);
+    await shot(tab, "down");
+    isOver = true;
+    await load;
+    await pair.start("weld");
+    await tab.getByRole("heading", { name: "Everything is healthy" }).waitFor();
+    await tab.context().close();
+  } finally {
+    isOver = true;
+    pair.close();
+  }
 });
 
 test("a gateway that says nothing any more is told, with the time", async () => {
   const other = await open(`${cluster.http("paint")}/`);
   await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
-  const before = faults.length;
   // As a machine without power: its connections stand.
   cluster.kill("paint", "SIGSTOP");
   await other.getByRole("heading", { name: /This gateway has not responded since/ }).waitFor();
@@ -390,8 +400,6 @@ test("a gateway that says nothing any more is told, with the time", async () => 
   await cluster.start("paint");
   await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   await other.context().close();
-  // A browser logs each connection that failed, under a name that depends on how far it had come.
-  faults.splice(before, faults.length, ...faults.slice(before).filter((fault) => !/net::ERR_|WebSocket|status of 502/.test(fault)));
 });
 
 for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]].slice(0, IS_FULL ? undefined : 1)) {
@@ -480,7 +488,7 @@ test("an update after which images are rejected shows, until it is taken back", 
 
 testOutsidePlant("a gateway with a route shows its upstream, who answered, and when the upstream is down", async () => {
   assert.equal(await page.getByRole("navigation").getByRole("link", { name: "Upstreams" }).count(), 0);
-  const [hq, edge] = ["hq", "edge"].map((name) => new Cluster(join(OUT, name)));
+  const [hq, edge] = ["hq", "edge"].map((name) => new Cluster(join(OUT, name)).keepModels("add"));
   try {
     await hq.start("press");
     await hq.settle();
@@ -520,7 +528,7 @@ testOutsidePlant("a gateway with a route shows its upstream, who answered, and w
 testOutsidePlant("a skipped subfolder and a rejected webhook are shown with the jobs, in each language", async () => {
   const receiver = createServer((_, response) => response.writeHead(404).end());
   await new Promise((listening) => receiver.listen(0, "127.0.0.1", listening));
-  const plant = new Cluster(join(OUT, "jobs"));
+  const plant = new Cluster(join(OUT, "jobs")).keepModels("add");
   try {
     const [settings, folder] = ["lineside.toml", "camera"].map((name) => join(plant.home, name));
     mkdirSync(join(folder, "monday"), { recursive: true });
@@ -550,7 +558,7 @@ testOutsidePlant("a page of a listed origin streams a chat, and one of another o
   const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<title>Panel</title>"));
   await new Promise((listening) => site.listen(0, "127.0.0.1", listening));
   const [listed, other] = ["localhost", "127.0.0.1"].map((host) => `http://${host}:${site.address().port}`);
-  const shared = new Cluster(join(OUT, "cors"));
+  const shared = new Cluster(join(OUT, "cors")).keepModels("talk");
   const tab = await browser.newPage();
   try {
     const settings = join(shared.home, "lineside.toml");
@@ -592,5 +600,3 @@ test("the dashboard and the alerts ask for metrics that there are", async () => 
   }
   execFileSync("promtool", ["check", "rules", join(ROOT, "deploy/config/alerts.yml")]);
 });
-
-test("no page did what none may do", () => assert.deepEqual(faults, []));

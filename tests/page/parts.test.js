@@ -1,18 +1,18 @@
 /** From an empty cluster to its recorded parts, in Chromium: the login link, samples, uploads, the gallery and keys. */
 
 import assert from "node:assert/strict";
-import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, assertStatus, go, keyOf, logOut, open, shot } from "./browser.js";
 import { Cluster, IS_FULL, IS_PLANT, OUT, ROOT, until } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
 const cluster = new Cluster(join(OUT, "parts"));
 after(() => cluster.close());
-for (const model of readdirSync(join(cluster.home, "models"))) rmSync(join(cluster.home, "models", model), { recursive: true });
+cluster.keepModels();
 await cluster.start("press");
 
 const loginLink = () => `${cluster.http("press")}/${/#code=\S+/.exec(cluster.run("login"))[0]}`;
@@ -51,7 +51,7 @@ test("a login link works once, and leaves no trace in the address", async () => 
     await second.keyboard.press("Escape");
     await second.getByText("Log in to upload a model").waitFor();
   }
-  expected(/status of 401/);
+  await assertStatus(second, /login/, 401);
   await second.context().close();
 });
 
@@ -78,7 +78,7 @@ test("a dropped model comes with its settings, and what is no model is rejected"
   await drop({ "broken.onnx": Buffer.from("no model") });
   await button("Upload").click();
   await page.getByRole("alert").waitFor();
-  expected(/status of 4\d\d/);
+  await assertStatus(page, /broken/, 400);
   const read = (name) => readFileSync(join(ROOT, "models/repository/color", name));
   await drop({ "hue.onnx": read("1/model.onnx"), "model.toml": read("model.toml") });
   await until("the file's name", async () => (await page.getByLabel("Model name").inputValue()) === "hue");
@@ -226,5 +226,3 @@ test("logging out ends the session at the gateway", async () => {
   await button("Log in").first().waitFor();
   assert.equal((await fetch(`${cluster.http("press")}/v1/records`, { headers: { "X-Api-Key": key } })).status, 401);
 });
-
-test("no page did what none may do", () => assert.deepEqual(faults, []));

@@ -1,12 +1,12 @@
 /** From an empty data directory to verdicts in a PLC, in Chromium alone. The camera shows photographs of solar cells. */
 
 import assert from "node:assert/strict";
-import { readFileSync, readdirSync, rmSync } from "node:fs";
+import { readFileSync, readdirSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { expected, faults, go, lookAt, open, testOutsidePlant } from "./browser.js";
+import { assertStatus, go, lookAt, open, testOutsidePlant } from "./browser.js";
 import { Cluster, OUT, until } from "./cluster.js";
 import { ERROR, NOK, OK, VENV, exposure, startPlc } from "./line.js";
 
@@ -46,7 +46,7 @@ after(() => {
   cluster.close();
   camera.close();
 });
-for (const model of readdirSync(join(cluster.home, "models"))) rmSync(join(cluster.home, "models", model), { recursive: true });
+cluster.keepModels();
 await cluster.start("press", ["up"], true);
 const link = await cluster.ownerLink();
 const page = await open(link, { viewport: { width: 1440, height: 900 } });
@@ -77,7 +77,7 @@ test("a wrong password is a fixed error, and the right one gives the image", asy
   await field("Camera address").fill(`http://admin:wrong@${address}`);
   await field("Camera address").press("Enter");
   await page.getByRole("alert").getByText("camera_login").waitFor();
-  expected(/502/);
+  await assertStatus(page, /camera/, 502);
   assert.ok(rejected > 0);
   assert.equal(await cameraTick.count(), 0);
   assert.deepEqual([await field("Camera address").inputValue(), await field("User").inputValue()], [`http://${address}`, "admin"]);
@@ -149,7 +149,7 @@ test("parts are collected from records, from the camera and from files", async (
   await count("Good", 30);
   await page.getByRole("alert").getByText("labels.csv").waitFor();
   await page.getByRole("alert").getByText("this image was already added").waitFor();
-  expected(/400/);
+  await assertStatus(page, /images/, 400);
   await look("files");
 });
 
@@ -266,5 +266,4 @@ test("a station is removed", async () => {
   await page.getByRole("group").getByRole("button", { name: "Remove the station" }).click();
   await page.getByText("No stations yet").waitFor();
   assert.deepEqual(readdirSync(join(cluster.home, "press/secrets")).filter((file) => file.startsWith("camera-")), []);
-  assert.deepEqual(faults, []);
 });

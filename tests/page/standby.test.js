@@ -1,25 +1,25 @@
 /** A station with a standby in Chromium: it is set up, switched, and loses its active member. */
 
 import assert from "node:assert/strict";
-import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, confirmReview, expected, faults, go, keyOf, open, shot } from "./browser.js";
-import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { assertAccessible, assertFits, confirmReview, go, keyOf, open, shot } from "./browser.js";
+import { Cluster, DETECTING, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const MODEL = "surface-defects";
 
 const camera = createServer((_, response) => response.end(readFileSync(join(ROOT, "models/samples", MODEL, "scratch-00.png"))));
 await new Promise((listens) => camera.listen(0, "127.0.0.1", listens));
 
-const cluster = new Cluster(join(OUT, "standby"));
+const cluster = new Cluster(join(OUT, "standby"), DETECTING);
 after(() => {
   cluster.close();
   camera.close();
 });
-for (const model of readdirSync(join(cluster.home, "models"))) if (model !== MODEL) rmSync(join(cluster.home, "models", model), { recursive: true });
+cluster.keepModels(MODEL);
 await cluster.start("press");
 await cluster.start("weld", cluster.run("token", "create").split(" ").slice(1));
 await cluster.settle();
@@ -88,8 +88,6 @@ test("the standby takes over from a killed member, and the page says what is mis
   await page.getByRole("article", { name: "belt" }).getByText("standby not ready").waitFor();
   await page.getByText("belt has no standby that could take over").first().waitFor({ state: "attached" });
   await shot(page, "standby-alarm");
-  // The live image and the parts' images that were asked of weld.
-  expected(/status of 50[234] .*\/image/);
 });
 
 test("the panel passes axe and fits a phone, with its question open", async () => {
@@ -115,5 +113,3 @@ test("an engineer confirms that the absent member is disconnected, and it return
   await until("the parts of both", async () => (await page.locator(".last-parts a.part").count()) === 3);
   await shot(page, "standby-back");
 });
-
-test("no page did what none may do", () => assert.deepEqual(faults, []));

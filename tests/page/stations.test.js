@@ -1,12 +1,12 @@
 /** A station in Chromium: its page with the live image, one alarm for one cause, and its parts in bulk. */
 
 import assert from "node:assert/strict";
-import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, confirmReview, expected, faults, go, keyOf, logOut, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, assertStatus, confirmReview, go, keyOf, logOut, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
 const MODELS = ["part-finder", "surface-defects", "tray-inspection"];
@@ -20,7 +20,7 @@ after(() => {
   cluster.close();
   camera.close();
 });
-for (const model of readdirSync(join(cluster.home, "models"))) if (!MODELS.includes(model)) rmSync(join(cluster.home, "models", model), { recursive: true });
+cluster.keepModels(...MODELS);
 await cluster.start("press");
 await cluster.start("weld", cluster.run("token", "create").split(" ").slice(1));
 await cluster.settle();
@@ -183,7 +183,7 @@ test("an engineer is sent to the CA host, and there gives a station an existing 
   await tab.getByText("Kein Internet?").click();
   await tab.getByLabel(/Backbone hier ablegen/).setInputFiles({ name: "model.safetensors", mimeType: "text/plain", buffer: Buffer.from("no weights") });
   await tab.getByRole("alert").getByText("this file is not the backbone").waitFor();
-  expected(/400.*backbone/);
+  await assertStatus(tab, /backbone/, 400);
   await tab.getByRole("button", { name: "Vorhandenes Modell verwenden" }).click();
   await tab.getByRole("combobox", { name: /^Modell/ }).selectOption("surface-defects");
   await go(tab, "setup/belt?step=review");
@@ -229,5 +229,3 @@ test("a second tab is logged in, and out with the first", async () => {
   await logOut(page);
   await second.getByRole("button", { name: "Log in" }).first().waitFor();
 });
-
-test("no page did what none may do", () => assert.deepEqual(faults, []));

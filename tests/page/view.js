@@ -4,8 +4,11 @@
  *   node view.js LOGIN-LINK VIEW TEXT FILE
  */
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createRequire } from "node:module";
+
+import { watchFaults } from "./faults.js";
 
 const { chromium } = createRequire(new URL("../../target/page-modules/package.json", import.meta.url))("playwright-core");
 const WIDTH = 1280;
@@ -17,6 +20,8 @@ try {
   // Lower than any view, so that the picture ends where the view does.
   const page = await browser.newPage({ viewport: { width: WIDTH, height: 400 }, locale: "en-GB", reducedMotion: "reduce" });
   page.setDefaultTimeout(120_000);
+  const faults = [];
+  watchFaults(page, new URL(link).host, (fault) => faults.push(fault));
   await page.goto(link);
   await page.getByRole("button", { name: "Log out" }).waitFor();
   await page.evaluate((hash) => (location.hash = hash), view);
@@ -28,6 +33,7 @@ try {
   await page.waitForFunction(() => [...document.images].every((image) => image.complete || image.loading === "lazy"));
   await wanted.waitFor();
   await page.screenshot({ path, fullPage: true });
+  assert.deepEqual(faults, []);
 } finally {
   await browser.close();
 }
