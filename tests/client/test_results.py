@@ -11,7 +11,7 @@ import openai
 import pytest
 import tritonclient.http as triton
 from fake import forward
-from harness import ROOT, request
+from harness import ROOT, random_seed, request
 from lineside_client import Tensor
 from lineside_client._image import encode
 from PIL import Image
@@ -103,7 +103,7 @@ def test_bf16_is_widened(client, press):
 
 
 def test_lists_and_arrays_of_any_layout_give_the_same_tensor():
-    chance = random.Random(41)
+    chance = random.Random(random_seed())
     for _ in range(300):
         values = chance.choice(list(extremes().values()))
         shape = [chance.randint(1, 3) for _ in range(chance.randint(0, 4))]

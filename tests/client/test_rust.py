@@ -68,7 +68,7 @@ def programs(tmp_path_factory):
 def plant(programs, tmp_path):
     (tmp_path / "work").mkdir()
     (tmp_path / "work/models").symlink_to(ROOT / "models")
-    with Cluster(tmp_path, MODELS) as plant:
+    with Cluster(tmp_path, MODELS, detecting=True) as plant:
         script = ["<think>", "hm", "</think>", "<tool_call>", '{"name": "stop", "arguments": {}}', "</tool_call>"]
         template = "{{ tools | tojson if tools }}<tool_call></tool_call><think></think>" + CHATML
         scripted_gguf(plant.models / "clerk.gguf", script, template)

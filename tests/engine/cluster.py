@@ -16,7 +16,7 @@ class JobCluster(Cluster):
     def __init__(self, home, urls, names=NAMES, **settings):
         servers = {"LINESIDE__JOBS__NATS": ",".join(urls)} if urls else {}
         defaults = {"LINESIDE__NODE__SESSIONS": "1", "LINESIDE__JOBS__TAKEOVER_AFTER": "10s"}
-        super().__init__(home, ["add"], defaults | servers | settings)
+        super().__init__(home, ["add"], defaults | servers | settings, detecting=True)
         self.names = names
 
     def start(self):

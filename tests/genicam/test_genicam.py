@@ -28,7 +28,7 @@ from fake_camera import (
     USER_NAME,
     FakeCamera,
 )
-from harness import free_port, run, wait_until
+from harness import free_port, random_seed, run, wait_until
 from harness.engineer import Engineer
 from line import (
     HEARTBEAT,
@@ -93,9 +93,7 @@ def use(line, keys, *others, **more):
 
 def inspect_parts(line, camera, loss=0.0):
     """Returns the names of the errors. Every verdict must be that of its own part."""
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    defects, errors = random.Random(seed), []
+    defects, errors = random.Random(random_seed()), []
     for number in range(1, PARTS + 1):
         camera.show(part := Part(number, defects.random() < 0.4), loss)
         if (result := line.trigger("gige", number))["error"]:

@@ -42,7 +42,8 @@ def test_a_frozen_member_releases_its_camera_and_takes_it_again_when_it_wakes(mo
 @pytest.mark.full
 @pytest.mark.parametrize("keys", [{"url": URL}, {"trigger": "free-run", "rate": 20}], ids=["by name", "free run"])
 def test_a_standby_only_checks_the_camera_and_gets_it_by_a_switch_or_from_a_frozen_member(models, tmp_path, keys):
-    with FakeCamera() as camera, Line(tmp_path, [], models=models) as line, join(line, "weld", models, "up") as weld:
+    line = Line(tmp_path, [], models=models, detecting=True)
+    with FakeCamera() as camera, line, join(line, "weld", models, "up") as weld:
 
         def wait_for(active, is_ready):
             def state():

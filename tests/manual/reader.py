@@ -10,6 +10,7 @@ from pathlib import Path
 
 from harness import ROOT
 from harness.lan import Lan
+from harness.patient import patient_settings
 from harness.virtual_ip import Keepalived
 from hub import mirror
 from steps import DEFAULT_MACHINE, Command, Directive, File, Step, completed, parse
@@ -26,6 +27,12 @@ def steps_of(page: Path) -> list[Step]:
     return steps
 
 
+def settings_for(steps: list[Step]) -> dict[str, str]:
+    """The patient settings that the page's files do not set. A page that pulls a cable keeps the product's timeouts."""
+    detecting = any(isinstance(step, Directive) and step.name == "unplug" for step in steps)
+    return patient_settings((step.text for step in steps if isinstance(step, File)), detecting=detecting)
+
+
 class Reader:
     def __init__(self, directory: Path, lan: Lan, environment: dict[str, str], furnish: Callable[[Terminal], None]) -> None:
         self.directory, self.lan, self.environment, self.furnish = directory, lan, environment, furnish
@@ -40,6 +47,7 @@ class Reader:
         return self.terminals[machine]
 
     def follow(self, steps: list[Step]) -> None:
+        self.environment |= settings_for(steps)
         unsaved: list[File] = []
         for step in steps:
             match step:

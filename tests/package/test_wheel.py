@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 from harness import Member
+from harness.patient import patient_settings
 from machine import PACKAGES, ip
 
 LINK = re.compile(r"\]\(([^#):]+)[#)]")
@@ -18,7 +19,7 @@ class InstalledMember(Member):
     """Has an empty home, and an empty PATH: no Rust, no Python, and no activated environment."""
 
     def environment(self) -> dict[str, str]:
-        return {"HOME": str(self.data_dir.parent), "PATH": "/nowhere", **self.settings}
+        return {"HOME": str(self.data_dir.parent), "PATH": "/nowhere", **patient_settings(), **self.settings}
 
 
 def test_the_wheel_gives_a_verdict_from_an_environment_that_is_not_activated(tmp_path: pathlib.Path) -> None:

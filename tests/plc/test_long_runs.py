@@ -1,10 +1,10 @@
-"""2,000 parts for each program of deploy/plc, and for each side of Modbus. LINESIDE_PLC_SEED repeats a run."""
+"""2,000 parts for each program of deploy/plc, and for each side of Modbus."""
 
 import itertools
-import os
 import random
 
 import pytest
+from harness import random_seed
 from programs import CURRENT
 from rigs import Wire, each, handshakes, plant, wire
 from stories import MOMENTS, with_a_plc_restart, with_late_responses, without_faults
@@ -25,8 +25,7 @@ def rigs(tmp_path_factory):
 
 @pytest.fixture
 def chance():
-    seed = os.environ.get("LINESIDE_PLC_SEED") or random.randrange(2**32)
-    print("seed", seed)
+    seed = random_seed()
     return lambda rig: random.Random(f"{seed} {rig.name}")
 
 

@@ -1,9 +1,8 @@
-"""The redundant programs with two real state machines, in simulated time. LINESIDE_PLC_SEED repeats a long run."""
+"""The redundant programs with two real state machines, in simulated time."""
 
-import os
-import random
 
 import pytest
+from harness import random_seed
 from programs import CURRENT, load
 from simulation import RETAINED, SCAN_MS, BadPartPassed, ForeignVerdict, LineStopped, Plant, has_verdict, state_machines
 
@@ -34,13 +33,14 @@ def plant(program, call):
 
 
 def test_the_rules_hold_through_faults(program, call):
-    for seed in range(2):
+    first = random_seed()
+    for seed in range(first, first + 2):
         Plant(program, call, seed).suffer(episodes=4)
 
 
 @pytest.mark.full
 def test_the_rules_hold_with_many_seeds(program, call):
-    first = int(os.environ.get("LINESIDE_PLC_SEED") or random.randrange(2**32))
+    first = random_seed()
     for seed in range(first, first + 60):
         print("seed", seed)
         Plant(program, call, seed).suffer(episodes=8)

@@ -6,6 +6,7 @@ import threading
 import time
 from dataclasses import dataclass
 
+from harness import random_seed
 from line import PART, RESULT, RESULT_PART, RESULTS, SCORE, TRIGGER
 from parts import RECIPES, Part
 
@@ -62,9 +63,7 @@ class Conveyor(threading.Thread):
         return next((index for index, base in enumerate(self.bases) if self.written[base][SELECTED]), None)
 
     def run(self):
-        seed = random.randrange(2**32)
-        print("seed", seed)
-        defects, numbers = random.Random(seed), itertools.count(1)
+        defects, numbers = random.Random(random_seed()), itertools.count(1)
         try:
             while not self.is_stopped:
                 self.scan()

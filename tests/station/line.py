@@ -67,7 +67,7 @@ class Line(Member):
 
 
 def join(line, name, models, role="node"):
-    node = Member(line.data_dir.parent, name, role=role, models=models, binary=PROGRAM)
+    node = Member(line.data_dir.parent, name, role=role, models=models, binary=PROGRAM, detecting=line.detecting)
     node.join_token = line.command("token", "create")["token"]
     return node
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 from cameras import LOGIN
-from harness import TIMEOUT_S, free_port
+from harness import TIMEOUT_S, free_port, random_seed
 from line import (
     ACKNOWLEDGE,
     ERROR,
@@ -54,14 +54,12 @@ def take_result(plc):
 
 @pytest.mark.parametrize("family", [Logix, S7])
 def test_every_result_has_its_part_and_recipe_while_a_node_dies_and_the_plc_restarts(family, models, web, tmp_path):
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    defects, name = random.Random(seed), family.__name__
+    defects, name = random.Random(random_seed()), family.__name__
     kill_at, restart_at = PARTS // 3, 2 * PARTS // 3
     with contextlib.ExitStack() as stack:
         plc = stack.enter_context(family(tmp_path))
         table = station(name, web.url("snapshot", name, LOGIN), plc.trigger(part_id_length=32), RECIPES, record=True)
-        line = stack.enter_context(Line(tmp_path, [table], role="gateway"))
+        line = stack.enter_context(Line(tmp_path, [table], role="gateway", detecting=True))
         first = stack.enter_context(join(line, "first", models))
         line.wait_for_models(RECIPES.values())
         line.wait_for_camera(name)

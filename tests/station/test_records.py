@@ -137,7 +137,8 @@ def test_records_need_their_own_right_within_the_scope(line, records):
 
 def test_any_gateway_searches_the_cluster_and_names_who_is_missing(models, tmp_path):
     def member(name):
-        return Member(tmp_path, name, models=models, binary=PROGRAM, settings={"LINESIDE__RECORDS__MODELS": "reader"})
+        settings = {"LINESIDE__RECORDS__MODELS": "reader"}
+        return Member(tmp_path, name, models=models, binary=PROGRAM, settings=settings, detecting=True)
 
     with contextlib.ExitStack() as stack:
         press, weld, paint = members = [stack.enter_context(member("press")), member("weld"), member("paint")]

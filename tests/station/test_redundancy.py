@@ -12,7 +12,8 @@ RECORDING = {"LINESIDE__RECORDS__MODELS": "reader"}
 
 def member(home, name, founder=None, settings=RECORDING, **options):
     role = "gateway" if founder else "up"
-    new = Member(home, name, role=role, binary=PROGRAM, settings={"LINESIDE__MEMBER__PRESET": "fast", **settings}, **options)
+    settings = {"LINESIDE__MEMBER__PRESET": "fast", **settings}
+    new = Member(home, name, role=role, binary=PROGRAM, settings=settings, detecting=True, **options)
     new.join_token = founder and founder.command("token", "create", "--role", role)["token"]
     return new
 

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 from cameras import PASSWORD, SECRET, USER, Relay, Stream
-from harness import free_port, wait_until
+from harness import free_port, random_seed, wait_until
 from harness.engineer import Engineer
 from line import Line, Plc, PlcServer, children, has_ended, join, modbus_client, modbus_server, serves, station
 from parts import Part
@@ -73,9 +73,7 @@ class Conveyor:
 
 
 def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_freezes(stream, models, tmp_path):
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    defects = random.Random(seed)
+    defects = random.Random(random_seed())
     parts = [Part(number, defects.random() < 0.4) for number in range(1, TRIGGERS // 2 + 1)]
     third, port = len(parts) // 3, free_port()
     with contextlib.ExitStack() as stack:
@@ -86,7 +84,7 @@ def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_free
             station("server", stream.relay.url("open"), modbus_server(port), camera_delay=delay, record=True),
             station("client", locked, modbus_client(registers.port), camera_delay=delay, record=True),
         ]
-        line = stack.enter_context(Line(tmp_path, stations, role="gateway").secret("camera.key", PASSWORD))
+        line = stack.enter_context(Line(tmp_path, stations, role="gateway", detecting=True).secret("camera.key", PASSWORD))
         first = stack.enter_context(join(line, "first", models))
         line.wait_for_models(["reader"])
         conveyor = Conveyor(line, stream, [stack.enter_context(Plc(at)) for at in [port, registers.port]])

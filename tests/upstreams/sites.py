@@ -47,7 +47,7 @@ RELOADED = "settings reloaded"
 class Site(Member):
     """A cluster of its own, with one session per model."""
 
-    def __init__(self, home, name, models, **gateway):
+    def __init__(self, home, name, models, detecting=False, **gateway):
         self.models, self.settings_file = models, home / f"{name}.toml"
         self.repository = home / f"{name}-models"
         self.repository.mkdir()
@@ -65,7 +65,7 @@ class Site(Member):
             # The most that a log can reveal of a key.
             "LINESIDE__LOG__LEVEL": "info,lineside_gateway=trace,lineside_http=trace",
         }
-        super().__init__(home, name, models=self.repository, settings=environment, binary=LINESIDE)
+        super().__init__(home, name, models=self.repository, settings=environment, binary=LINESIDE, detecting=detecting)
 
     def start(self):
         super().start()

@@ -12,7 +12,7 @@ from sites import UNSURE, route, source, target, total, upstream
 
 DEADLINE_S = 3
 DEADLINE = {"X-Request-Timeout-Ms": str(int(DEADLINE_S * 1000))}
-# What a loaded machine may add. The default deadline, which a wrong gateway would wait for, is 10 s.
+# What a loaded machine may add. The gateway's own deadline, which a wrong one would wait for, is 60 s.
 SLACK_S = 5
 PROMPT = {"model": "writer", "prompt": "abc", "max_tokens": 5}
 EVENTS = {"Content-Type": "text/event-stream"}

@@ -37,8 +37,8 @@ def test_a_hung_model(tmp_path, hq):
 
 
 def test_a_frozen_node(tmp_path, hq):
-    with Site(tmp_path, "edge", []) as edge, Site(tmp_path, "unused", ["add"]) as other:
-        node = Member(tmp_path, "weld", role="node", models=other.repository, binary=LINESIDE)
+    with Site(tmp_path, "edge", [], detecting=True) as edge, Site(tmp_path, "unused", ["add"]) as other:
+        node = Member(tmp_path, "weld", role="node", models=other.repository, binary=LINESIDE, detecting=True)
         node.join_token = edge.command("token", "create")["token"]
         edge.configure([hq.upstream_of(edge)], [route("add", "failed missing")])
         with node:

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import BINARY, ROOT, Member, copy_models, wait_until
+from harness import BINARY, ROOT, Member, copy_models, random_seed, wait_until
 
 GUIDE = (ROOT / "docs/guides/webassembly.md").read_text()
 BUILD, CALL = re.findall(r"```sh\n(.*?)```", GUIDE, re.S)
@@ -75,7 +75,7 @@ def test_the_guide_s_example_works_alone(member, tmp_path):
 
 @pytest.mark.parametrize("count", [0, 1, 5, 100])
 def test_the_rule_equals_the_same_rule_in_python(member, count):
-    chance = random.Random(count)
+    chance = random.Random(random_seed() + count)
     corners = [(chance.randrange(500), chance.randrange(500)) for _ in range(count)]
     boxes = [[x, y, x + chance.randrange(30), y + chance.randrange(30)] for x, y in corners]
     gap = lambda a, b: max(a[0] - b[2], b[0] - a[2], a[1] - b[3], b[1] - a[3])

@@ -8,10 +8,12 @@ import sqlite3
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Self
 
 from .network import Response, fetch, free_port, request
+from .patient import PATIENT_VARIABLE, patient_settings
 from .process import TIMEOUT_S, Process, ProcessGroup
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -22,8 +24,9 @@ Settings = Mapping[str, str]
 
 
 def environment(settings: Settings | None) -> dict[str, str]:
-    """This process' environment without the developer's own settings, except for where ONNX Runtime is installed."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("LINESIDE") or name == "LINESIDE_CACHE"}
+    """A command's environment: that of this process, without the developer's own settings."""
+    inherited = ["LINESIDE_CACHE", PATIENT_VARIABLE]
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("LINESIDE") or name in inherited}
     return {**kept, **(settings or {})}
 
 
@@ -45,7 +48,9 @@ def copy_models(repository: Path, names: Iterable[str]) -> Path:
 class Member(Process):
     """A member with the data directory `home/name`. A restart keeps its data and its ports.
 
-    It listens on free ports of loopback, without mDNS, unless `flags` replaces the flags that say so.
+    It listens on free ports of loopback, without mDNS, unless `flags` replaces the flags that say so. It has the settings
+    of tests/patient.env, unless `settings` or its file sets them. With `detecting` it keeps the product's timeouts: for a
+    test in which it must detect a dead or silent peer, or which pushes a timeout.
     """
 
     def __init__(
@@ -58,9 +63,11 @@ class Member(Process):
         settings: Settings | None = None,
         flags: Sequence[str | Path] | None = None,
         binary: str | Path = BINARY,
+        detecting: bool = False,
     ) -> None:
         super().__init__(home / f"{name}.log")
         self.name, self.data_dir, self.binary, self.settings = name, home / name, binary, dict(settings or {})
+        self.detecting = detecting
         if flags is None:
             flags = ["--name", name, "--no-mdns", "--listen", f"127.0.0.1:{free_port()}"]
             if role != "node":
@@ -82,7 +89,13 @@ class Member(Process):
         return [self.binary, *self.arguments, *(["--join", self.join_token] if self.join_token else [])]
 
     def environment(self) -> dict[str, str]:
-        return environment(self.settings)
+        inherited = {name: value for name, value in environment(None).items() if name != PATIENT_VARIABLE}
+        return inherited | patient_settings([self.own_file()], detecting=self.detecting) | self.settings
+
+    def own_file(self) -> str:
+        """The text of the member's settings file, if it has one."""
+        file = Path(dict(pairwise(self.arguments)).get("--config") or self.settings.get("LINESIDE_CONFIG", ""))
+        return file.read_text(errors="replace") if file.is_file() else ""
 
     def spawn(self) -> Self:
         # A killed member leaves its address file behind. Marked, it can be told from the new one.
@@ -144,8 +157,9 @@ class Member(Process):
 class Cluster(ProcessGroup[Member]):
     """Members with the model repository `home/models`. The first one founds the cluster, and is the one that is queried."""
 
-    def __init__(self, home: Path, models: Iterable[str], settings: Settings | None = None) -> None:
+    def __init__(self, home: Path, models: Iterable[str], settings: Settings | None = None, *, detecting: bool = False) -> None:
         super().__init__({})
+        self.detecting = detecting
         self.home, self.models, self.settings = home, copy_models(home / "models", models), settings or {}
 
     @property
@@ -154,7 +168,8 @@ class Cluster(ProcessGroup[Member]):
 
     def add(self, name: str, role: str = "up", settings: Settings | None = None) -> Member:
         """Starts a new member, which joins the others. It may have the name of one that was destroyed."""
-        member = Member(self.home, name, role=role, models=self.models, settings={**self.settings, **(settings or {})})
+        settings = {**self.settings, **(settings or {})}
+        member = Member(self.home, name, role=role, models=self.models, settings=settings, detecting=self.detecting)
         if self.processes:
             member.join_token = self.founder.command("token", "create")["token"]
         self.processes[name] = member

@@ -46,11 +46,12 @@ class Keepalived(Process):
 
 
 class Machine(Member):
-    """A member with the default ports, whose commands and requests stay on its machine."""
+    """A member with the default ports and timeouts, whose commands and requests stay on its machine."""
 
     def __init__(self, lan: Lan, home: Path, name: str, flags: Sequence[str], binary: Path) -> None:
         # The free space of the machine that runs the tests must not matter.
-        super().__init__(home, name, flags=flags, settings={"LINESIDE__JOBS__DISK_FREE_PERCENT": "0"}, binary=binary)
+        settings = {"LINESIDE__JOBS__DISK_FREE_PERCENT": "0"}
+        super().__init__(home, name, flags=flags, settings=settings, binary=binary, detecting=True)
         self.lan, self.ca_file = lan, home / "ca.pem"
 
     def tls(self) -> ssl.SSLContext | None:
