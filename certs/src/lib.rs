@@ -83,11 +83,13 @@
 //!
 //! This crate knows no socket and no model.
 
+mod access_role;
 mod api_key;
 mod audit;
 mod authority;
 mod chain;
 mod clock;
+mod compat;
 mod credentials;
 mod crypto;
 mod csr;
@@ -112,15 +114,17 @@ mod web_certificate;
 mod web_name;
 mod x509;
 
+pub use access_role::AccessRole;
 pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeApiKey};
 pub use audit::note_model;
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Issued, IssuedRow, JoinCertificates,
-    JoinRefusal, KeyRole, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
+    JoinRefusal, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
     TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState, TransferError,
 };
 pub use clock::{CLOCK_SLACK, Clock};
+pub use compat::KeyRole;
 pub use credentials::Credentials;
 pub use crypto::{provider, web_provider};
 pub use csr::{CsrError, key_of_request};

@@ -22,7 +22,10 @@ mod web_ui;
 
 pub use lineside_gateway_core::{
     admission::{
-        auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, Operator, SESSION_LIFETIME},
+        auth::{
+            CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, LoginRequest, LoginResponse, Operator,
+            SESSION_LIFETIME,
+        },
         limit::EXCHANGE_INTERVAL,
     },
     cluster::{

@@ -26,7 +26,7 @@ use lineside_gateway_core::{
     routing::register_upstreams,
     telemetry::{
         metrics,
-        recent::{Record, RequestOutcome},
+        recent::{RequestOutcome, RequestRecord},
         trace::RequestSpan,
     },
     transport::{
@@ -283,17 +283,17 @@ impl<'a> Exchange<'a> {
             let exists = || self.shard.models_for(model).iter().any(|known| known.name.as_str() == model);
             shared.metrics.responded(model, self.route, status.as_u16(), exists);
         }
-        shared.note(outcome.is_ok(), self.span.as_ref(), || self.record(outcome));
+        shared.log_request(outcome.is_ok(), self.span.as_ref(), || self.record(outcome));
     }
 
     /// What became of it, for those who look for it later.
-    fn record(&self, outcome: &Result<HttpResponse, Rejection>) -> Record {
+    fn record(&self, outcome: &Result<HttpResponse, Rejection>) -> RequestRecord {
         let flight = outcome.as_ref().map_or_else(Rejection::flight, |answer| answer.flight.clone());
         let ended =
             outcome.as_ref().map_or_else(RequestOutcome::from, |answer| RequestOutcome::well(answer.status));
         let id = self.state.id.to_str().unwrap_or_default().to_owned();
         let model = self.state.model.get().cloned();
-        Record::new(
+        RequestRecord::new(
             self.shard.shared.now_ms(),
             (id, self.route, self.state.arrived),
             model,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 pub use lineside_wire::API_KEY_PUSH;
-use lineside_wire::{NAMED_METHODS, NodeId, Role, SignedTrust, gateway_method, method};
+use lineside_wire::{NAMED_METHODS, NodeId, Role, SignedTrust, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
@@ -136,43 +136,6 @@ const PATTERN_METHODS: [&str; 10] = [
     method::CLUSTER_WATCH,
     API_KEY_LOGGING,
 ];
-
-/// A usual set of methods for an API key. The key holds the methods, not the role.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum KeyRole {
-    /// Runs models, and sees which there are.
-    #[default]
-    Client,
-    /// Uses the web UI. It neither admits a machine nor shuts one down.
-    Operator,
-    /// An operator who also adds and changes stations.
-    Engineer,
-}
-
-impl KeyRole {
-    /// The methods of a key in this role.
-    #[must_use]
-    pub fn methods(self) -> Vec<String> {
-        let methods: &[&str] = match self {
-            Self::Client => &[method::INFER, method::MODELS_LIST, method::MODELS_GET],
-            Self::Operator | Self::Engineer => &[
-                method::INFER,
-                "models.*",
-                "cluster.*",
-                method::MEMBER_CORDON,
-                gateway_method::REQUESTS_GET,
-                API_KEY_PUSH,
-                gateway_method::RECORDS,
-                gateway_method::RECORDS_CORRECT,
-                gateway_method::KEYS_MANAGE,
-                gateway_method::JOBS_ALL,
-            ],
-        };
-        let stations = (self == Self::Engineer).then_some(&gateway_method::STATIONS_MANAGE);
-        methods.iter().chain(stations).map(|method| (*method).to_owned()).collect()
-    }
-}
 
 /// One of [`API_KEY_METHODS`] that is no call between members: to see and change what a gateway logs.
 pub const API_KEY_LOGGING: &str = "logging";

@@ -8,8 +8,8 @@ use std::{
 
 use clap::{Args, Subcommand};
 use lineside_certs::{
-    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, ApiKeyId, ApiKeyOrder, ApiKeyRow,
-    ApiKeyState, KeyRole, WholeApiKey,
+    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, AccessRole, ApiKeyId, ApiKeyOrder,
+    ApiKeyRow, ApiKeyState, WholeApiKey,
 };
 use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method};
 use serde::Serialize;
@@ -55,7 +55,7 @@ pub(crate) struct CreateArgs {
     /// A predefined set of methods: client runs models, operator uses the web UI, engineer also changes stations
     /// [default: client]
     #[arg(long, value_name = "ROLE", value_parser = role, conflicts_with = "method")]
-    role: Option<KeyRole>,
+    role: Option<AccessRole>,
     /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
@@ -364,11 +364,11 @@ fn known_method(text: &str) -> Result<String, String> {
     }
 }
 
-fn role(text: &str) -> Result<KeyRole, &'static str> {
+fn role(text: &str) -> Result<AccessRole, &'static str> {
     match text {
-        "client" => Ok(KeyRole::Client),
-        "operator" => Ok(KeyRole::Operator),
-        "engineer" => Ok(KeyRole::Engineer),
+        "client" => Ok(AccessRole::Client),
+        "operator" => Ok(AccessRole::Operator),
+        "engineer" => Ok(AccessRole::Engineer),
         _ => Err("expected client, operator or engineer"),
     }
 }

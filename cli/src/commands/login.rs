@@ -6,9 +6,9 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use lineside_certs::roles;
+use lineside_certs::{AccessRole, roles};
 use lineside_client::{AskError, Client, Standing};
-use lineside_gateway::{CODE_LIFETIME, LoginCode, LoginParams, SESSION_LIFETIME};
+use lineside_gateway::{CODE_LIFETIME, LoginRequest, LoginResponse, SESSION_LIFETIME};
 use lineside_wire::FaultCode;
 use serde::Serialize;
 
@@ -65,17 +65,19 @@ impl LoginArgs {
         let is_given = self.ask_passphrase || self.passphrase_file.is_some();
         let source = PassphraseArgs { passphrase_file: self.passphrase_file };
         let passphrase = is_given.then(|| source.present(&ready.config)).transpose()?;
-        let is_engineer = matches!(self.role, LoginRole::Engineer);
-        let role = if is_engineer { "engineer" } else { "operator" };
-        let name = self.name.unwrap_or_else(|| role.to_owned());
-        let params = LoginParams { name, passphrase: passphrase.as_deref().cloned(), is_engineer };
-        let login: LoginCode = runtime()?.block_on(async {
+        let role = match self.role {
+            LoginRole::Operator => AccessRole::Operator,
+            LoginRole::Engineer => AccessRole::Engineer,
+        };
+        let mut params = LoginRequest::new(self.name.unwrap_or_else(|| role.as_str().to_owned()), role);
+        params.passphrase = passphrase.as_deref().cloned();
+        let login: LoginResponse = runtime()?.block_on(async {
             let client = connect(&ready.identity, &ready.addresses).await?;
             let login = create(&client, &ready, &params).await;
             client.close().await;
             login
         })?;
-        if is_engineer != login.is_engineer {
+        if login.role() != role {
             return Err(Failure::new(
                 Exit::Failure,
                 WHAT,
@@ -92,7 +94,7 @@ impl LoginArgs {
         self.format
             .output
             .write(format_args!("{url}\n"), &Link { url: url.clone(), expires: login.expires })?;
-        output::note(advice(http, login.tls, role, &ready.config.data_dir_flag()));
+        output::note(advice(http, login.tls, role.as_str(), &ready.config.data_dir_flag()));
         if login.lacks_passphrase {
             output::note(
                 "The CA key has a passphrase, so API keys that this login creates end with it. For lasting ones, add \
@@ -104,7 +106,7 @@ impl LoginArgs {
 }
 
 /// Asks the member at the first address: the one of `--connect`, or the local one.
-async fn create(client: &Client, ready: &Ready, params: &LoginParams) -> Result<LoginCode, Failure> {
+async fn create(client: &Client, ready: &Ready, params: &LoginRequest) -> Result<LoginResponse, Failure> {
     let list = members(client).await?;
     let named: Vec<_> =
         ready.addresses.iter().take(1).flat_map(|text| text.to_socket_addrs()).flatten().collect();

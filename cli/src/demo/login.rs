@@ -1,9 +1,9 @@
 //! Logins at the demo's gateway. Nobody reads records without one.
 
 use anyhow::{Context as _, ensure};
-use lineside_certs::roles;
+use lineside_certs::{AccessRole, roles};
 use lineside_client::Client;
-use lineside_gateway::{LoginCode, LoginParams};
+use lineside_gateway::{LoginRequest, LoginResponse};
 use lineside_lab::{Http, LocalCluster};
 use serde_json::{Value, json};
 
@@ -31,8 +31,8 @@ async fn code(cluster: &LocalCluster) -> anyhow::Result<String> {
     let admin = Client::connect(cluster.home().admin(), [gateway]).await?;
     let members = admin.members().await?.members;
     let row = members.iter().find(|row| row.address == gateway).context("the gateway is not a member")?;
-    let params = LoginParams { name: "operator".to_owned(), passphrase: None, is_engineer: false };
-    let login: Result<LoginCode, _> = admin.ask_member(row.node, roles::LOGIN_CREATE, &params).await;
+    let params = LoginRequest::new("operator".to_owned(), AccessRole::Operator);
+    let login: Result<LoginResponse, _> = admin.ask_member(row.node, roles::LOGIN_CREATE, &params).await;
     admin.close().await;
     Ok(login?.code)
 }

@@ -11,7 +11,7 @@ use crate::{
     gateway::shared::Shared,
     telemetry::{
         metrics::CLIENT_GONE,
-        recent::{Record, RequestOutcome},
+        recent::{RequestOutcome, RequestRecord},
         trace::RequestSpan,
     },
 };
@@ -59,8 +59,8 @@ impl LoggedRequest {
     pub fn end(self, shared: &Shared, ended: &RequestOutcome<'_>) {
         self.count(shared, ended);
         let Self { id, route, arrived, model, flight, span } = self;
-        shared.note(ended.status < 400, span.as_ref(), || {
-            Record::new(shared.now_ms(), (id, route, arrived), model, flight.as_ref(), ended)
+        shared.log_request(ended.status < 400, span.as_ref(), || {
+            RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight.as_ref(), ended)
         });
     }
 
@@ -75,7 +75,12 @@ impl LoggedRequest {
 
 impl Shared {
     /// Writes down what became of a request, as far as somebody may look for it.
-    pub fn note(&self, is_good: bool, span: Option<&RequestSpan>, record: impl FnOnce() -> Record) {
+    pub fn log_request(
+        &self,
+        is_good: bool,
+        span: Option<&RequestSpan>,
+        record: impl FnOnce() -> RequestRecord,
+    ) {
         let is_shown = self.recent.wants(is_good);
         if !is_shown && span.is_none() {
             return;
@@ -85,7 +90,7 @@ impl Shared {
             self.tracer.traced_request(span, &record);
         }
         if is_shown {
-            self.recent.add(record);
+            self.recent.push(record);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use lineside_wire::FaultCode;
 use serde_json::{Map, Value, json};
 
-use crate::methods::table::{Param, Row, Wire, rows};
+use crate::methods::table::{MethodSpec, Param, Wire, rows};
 pub use stations::station_schemas;
 
 /// The version of OpenRPC that the document is written in.
@@ -51,7 +51,7 @@ fn server(wire: Wire) -> Value {
     }
 }
 
-fn method(row: &Row) -> Value {
+fn method(row: &MethodSpec) -> Value {
     let mut method = json!({
         "name": row.name,
         "summary": row.summary,

@@ -3,6 +3,7 @@
 //! [`table`] says which there are. Here is what they do, whatever their wire; [`json`] reads and writes them as JSON-RPC.
 
 pub mod generation;
+pub(crate) mod handlers;
 pub mod json;
 pub mod table;
 mod tasks;
@@ -22,7 +23,7 @@ use lineside_gateway_core::{
     gateway::{described, shared::Shared},
     inference::TaskRoute,
     routing::report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
-    telemetry::recent::{KeptImage, Record},
+    telemetry::recent::{KeptImage, RequestRecord},
 };
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_wire::{
@@ -43,8 +44,9 @@ use crate::{
     services::Shard,
     stations::{self, StationList, SwitchParams, TriggerParams},
 };
-use table::{Method, Row};
+use table::Method;
 
+pub use crate::compat::{may, read};
 pub use json::answer;
 
 /// The params of a call, in whatever form its wire has.
@@ -149,8 +151,8 @@ pub struct Changed {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RequestsResult {
     /// Of those that succeeded, some of each second.
-    requests: Vec<Record>,
-    errors: Vec<Record>,
+    requests: Vec<RequestRecord>,
+    errors: Vec<RequestRecord>,
 }
 
 /// The result of `requests.get`.
@@ -235,8 +237,14 @@ impl RpcResult {
 ///
 /// # Errors
 /// The params are wrong, or the caller may not.
-pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -> Result<RpcCall, Fault> {
-    let (asked, model) = match row.method {
+pub(crate) fn decode(
+    shared: &Shared,
+    caller: &Caller,
+    method: Method,
+    permission: Option<Permission>,
+    params: &impl Params,
+) -> Result<RpcCall, Fault> {
+    let (asked, model) = match method {
         Method::ModelsList => (RpcCall::Query(Query::ModelsList), None),
         Method::ClusterMembers => (RpcCall::Query(Query::ClusterMembers), None),
         Method::ClusterStatus => (RpcCall::Query(Query::ClusterStatus), None),
@@ -247,7 +255,7 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
             (RpcCall::Work(Work::ModelsGet(params)), Some(model))
         }
         Method::ModelsLoad | Method::ModelsUnload => {
-            let change = if row.method == Method::ModelsLoad { Change::Load } else { Change::Unload };
+            let change = if method == Method::ModelsLoad { Change::Load } else { Change::Unload };
             let params: ChangeParams = params.read()?;
             let model = params.model.clone();
             (RpcCall::Work(Work::Change(change, params)), Some(model))
@@ -263,14 +271,14 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
         Method::Task(route) => return Ok(RpcCall::Task(route)),
         Method::Jobs(call) => {
             // First, so that a caller who may not is told that, whatever its params are.
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             return Ok(RpcCall::Jobs(Box::new(call.read(params.read()?)?)));
         }
         Method::ClusterWatch | Method::GatewayWatch | Method::JobsSubscribe => (RpcCall::Watch, None),
         Method::GatewayActivity => (RpcCall::Query(Query::Activity), None),
         Method::UpstreamsList => (RpcCall::Query(Query::Upstreams), None),
         Method::UpstreamsCheck => {
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             upstreams::may_check(caller)?;
             return Ok(RpcCall::Work(Work::CheckUpstreams(params.read()?)));
         }
@@ -283,7 +291,7 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
         }
         Method::RequestsGet => {
             let ById { id } = params.read()?;
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             return Ok(RpcCall::Ready(Box::new(RpcResult::Kept(kept(shared, caller, &id)?))));
         }
         Method::Member(order) => {
@@ -295,31 +303,36 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
             (RpcCall::Work(Work::Invite(role.unwrap_or(Role::Node), name)), None)
         }
         Method::Records(method) => {
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             return Ok(RpcCall::Work(Work::Records(Box::new(method.read(params)?))));
         }
         Method::Manage(method) => {
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             let call = method.read(params)?;
             let model = call.model().cloned();
             (RpcCall::Work(Work::Manage(Box::new(call))), model)
         }
         Method::Commissioning(method) => {
-            may(shared, caller, row, None)?;
+            authorize(shared, caller, permission, None)?;
             return Ok(RpcCall::Work(Work::Commissioning(Box::new(method.read(params)?))));
         }
         Method::Discover => (RpcCall::Discover, None),
     };
-    may(shared, caller, row, model.as_ref().map(|model| model.as_str()))?;
+    authorize(shared, caller, permission, model.as_ref().map(|model| model.as_str()))?;
     Ok(asked)
 }
 
-/// Whether a caller may call this method, with this model.
+/// Checks that a caller has a method's permission, for this model.
 ///
 /// # Errors
 /// `PERMISSION_DENIED`.
-pub fn may(shared: &Shared, caller: &Caller, row: &Row, model: Option<&str>) -> Result<(), Fault> {
-    row.permission.map_or(Ok(()), |permission| shared.auth.may(caller, permission, model))
+pub(crate) fn authorize(
+    shared: &Shared,
+    caller: &Caller,
+    permission: Option<Permission>,
+    model: Option<&str>,
+) -> Result<(), Fault> {
+    permission.map_or(Ok(()), |permission| shared.auth.may(caller, permission, model))
 }
 
 /// Answers a query.
@@ -333,7 +346,7 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
         Query::Activity => RpcResult::Activity(feed::own_activity(&shard.services)),
         Query::Upstreams => RpcResult::Upstreams(UpstreamReport::of(&shard.shared.routing, &*shard.cluster)),
         Query::Requests(after) => {
-            let (requests, errors) = shared.recent.show(*after);
+            let (requests, errors) = shared.recent.since(*after);
             RpcResult::Requests(RequestsResult { requests, errors })
         }
     }

@@ -36,7 +36,8 @@ use crate::{
     methods,
     methods::{
         Params, RpcCall, RpcResult, Work,
-        table::{self, Row, Wire},
+        handlers::{EncodedParams, Handler, Request},
+        table::{self, Dispatch, MethodSpec, Wire},
     },
     services::{Services, Shard},
 };
@@ -49,7 +50,7 @@ pub struct GatewayRpc {
 }
 
 /// The params of a call as MessagePack.
-struct Part<'a>(&'a Bytes);
+pub(crate) struct Part<'a>(&'a Bytes);
 
 impl Params for Part<'_> {
     fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
@@ -215,15 +216,33 @@ impl GatewayRpc {
         }))
     }
 
+    fn handle(&self, call: Incoming, caller: Caller, row: &'static MethodSpec, handler: Handler) -> Served {
+        let shard = Arc::clone(&self.shard);
+        Served::Later(Box::pin(async move {
+            let (encoded, arrived) = (&call.params, call.arrived);
+            let deadline = shard.shared.deadline(arrived, call.deadline.map(|deadline| deadline - arrived));
+            let outcome = async {
+                row.authorize(&shard.shared, &caller)?;
+                let _permit = shard.shared.capacity.enter(caller.charged)?;
+                let caller = &caller.local_only(says_local_only(encoded)?);
+                let params = EncodedParams::MessagePack(Part(encoded));
+                let result = handler(Request { shard: &shard, caller, params, deadline }).await?;
+                Ok(result.seen_by(&shard.shared, caller))
+            }
+            .await;
+            finish(call, outcome);
+        }))
+    }
+
     /// The call's row, and who calls, once it is charged.
-    fn admit(&self, call: &Incoming) -> Result<(&'static Row, Caller), Fault> {
+    fn admit(&self, call: &Incoming) -> Result<(&'static MethodSpec, Caller), Fault> {
         // Who calls is told by its certificate alone, so nobody asks where it is.
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
         // A probe is not charged, and models are charged where they are run.
         if call.method != method::HEALTH {
             self.shard.charge(&caller, Cost::ONE)?;
         }
-        Ok((table::find(&call.method, Wire::Quic)?, caller))
+        Ok((table::lookup(&call.method, Wire::Quic)?, caller))
     }
 }
 
@@ -280,8 +299,16 @@ impl Service for GatewayRpc {
         if call.method == method::JOBS_FORWARD {
             return self.jobs_of_here(call);
         }
-        let asked = self.admit(&call).and_then(|(row, caller)| {
-            let asked = methods::read(&self.shard.shared, &caller, row, &Part(&call.params))?;
+        let admitted = match self.admit(&call) {
+            Ok((row, caller)) => match row.dispatch {
+                Dispatch::Handler(handler) => return self.handle(call, caller, row, handler),
+                Dispatch::Variant(method) => Ok((row, method, caller)),
+            },
+            Err(fault) => Err(fault),
+        };
+        let asked = admitted.and_then(|(row, method, caller)| {
+            let asked =
+                methods::decode(&self.shard.shared, &caller, method, row.permission, &Part(&call.params))?;
             let is_local_only =
                 matches!(asked, RpcCall::Work(Work::TriggerStation(_))) && says_local_only(&call.params)?;
             Ok((asked, row, caller.local_only(is_local_only)))

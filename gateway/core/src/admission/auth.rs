@@ -4,6 +4,7 @@
 
 mod delegation;
 mod login;
+mod login_call;
 mod owner;
 mod permission;
 mod ring;
@@ -30,6 +31,7 @@ use super::{
     limit::{Batch, ClientKey, Limiter, NameHasher, address_key, machine_key},
     rejections::{Reason, RejectionCounters},
 };
+pub use crate::compat::{LoginCode, LoginParams, Operator};
 use crate::{
     config::{KeysMode, LiveConfig, ModelControl},
     errors::{Rejection, shown_name},
@@ -40,11 +42,12 @@ use crate::{
 };
 pub use delegation::{Delegation, KeyRequest};
 pub(crate) use login::Logins;
-pub use login::{LOGIN_LIFETIME, LoginCode, LoginParams, Session};
+pub use login::{LOGIN_LIFETIME, Session};
+pub use login_call::{LoginRequest, LoginResponse};
 use permission::OFFERED;
 pub use permission::Permission;
 pub(crate) use ring::KeyRing;
-pub use sessions::{CODE_LIFETIME, Operator, SESSION_LIFETIME};
+pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
 
 /// How `Authorization` carries a key.
 const BEARER: &str = "bearer ";

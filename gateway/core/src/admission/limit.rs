@@ -319,7 +319,7 @@ impl<C: Clock + Clone> Limits<C> {
     ///
     /// `key_limiter` replaces the default `client` limiter. `model_key` maps a model name to its key; its second
     /// argument tests whether a key already has a bucket.
-    pub(crate) fn charge(
+    pub(crate) fn charge_in_batch(
         &self,
         client: ClientKey,
         key_limiter: Option<&Limiter<C>>,

@@ -17,6 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
+pub use crate::compat::Record;
 use crate::{
     errors::{self, Rejection},
     flight::{Flight, source::Source},
@@ -36,8 +37,8 @@ const PICTURES_BYTES_MAX: usize = 64 << 20;
 
 /// One request and what became of it.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
-#[schemars(rename = "RequestRecord")]
-pub struct Record {
+#[non_exhaustive]
+pub struct RequestRecord {
     /// Greater than that of every request before it, over a restart, too.
     pub number: u64,
     /// Its `X-Request-Id`; behind it the id of the message, where one connection has many.
@@ -71,7 +72,7 @@ pub struct Record {
     pub kept: bool,
 }
 
-impl Record {
+impl RequestRecord {
     /// A request that was answered now, by its id, its route and its arrival.
     pub fn new(
         now_ms: u64,
@@ -123,8 +124,8 @@ pub struct Recent {
 struct Lists {
     /// The number of the latest record.
     latest: u64,
-    good: VecDeque<Record>,
-    failed: VecDeque<Record>,
+    good: VecDeque<RequestRecord>,
+    failed: VecDeque<RequestRecord>,
     pictures: VecDeque<KeptImage>,
 }
 
@@ -152,10 +153,10 @@ impl Recent {
         self.failed.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed);
     }
 
-    pub fn add(&self, record: Record) {
+    pub fn push(&self, record: RequestRecord) {
         let mut lists = self.lists();
         lists.latest = record.at.max(lists.latest + 1);
-        let record = Record { number: lists.latest, ..record };
+        let record = RequestRecord { number: lists.latest, ..record };
         let list = if record.status < 400 { &mut lists.good } else { &mut lists.failed };
         list.push_front(record);
         list.truncate(RECORDS_MAX);
@@ -180,12 +181,12 @@ impl Recent {
     }
 
     /// The good ones and the failed ones that came after the one with this number, the latest first.
-    pub fn show(&self, after: u64) -> (Vec<Record>, Vec<Record>) {
+    pub fn since(&self, after: u64) -> (Vec<RequestRecord>, Vec<RequestRecord>) {
         let lists = self.lists();
-        let is_kept = |record: &Record| lists.pictures.iter().any(|picture| picture.id == record.id);
-        let shown = |list: &VecDeque<Record>| {
+        let is_kept = |record: &RequestRecord| lists.pictures.iter().any(|picture| picture.id == record.id);
+        let shown = |list: &VecDeque<RequestRecord>| {
             let new = list.iter().take_while(|record| after < record.number);
-            new.map(|record| Record { kept: is_kept(record), ..record.clone() }).collect()
+            new.map(|record| RequestRecord { kept: is_kept(record), ..record.clone() }).collect()
         };
         (shown(&lists.good), shown(&lists.failed))
     }
@@ -227,29 +228,29 @@ impl<'a> From<&'a Rejection> for RequestOutcome<'a> {
 mod tests {
     use super::*;
 
-    fn record(id: usize, status: u16) -> Record {
-        Record { id: id.to_string(), route: "predict", status, ..Record::default() }
+    fn record(id: usize, status: u16) -> RequestRecord {
+        RequestRecord { id: id.to_string(), route: "predict", status, ..RequestRecord::default() }
     }
 
     #[test]
     fn a_flood_of_good_requests_hides_no_error() {
         let recent = Recent::default();
-        recent.add(record(7, 503));
-        (0..1_000).for_each(|id| recent.add(record(id, 200)));
-        let (good, failed) = recent.show(0);
+        recent.push(record(7, 503));
+        (0..1_000).for_each(|id| recent.push(record(id, 200)));
+        let (good, failed) = recent.since(0);
         assert_eq!((good.len(), failed.len(), good[0].id.as_str()), (RECORDS_MAX, 1, "999"));
     }
 
     #[test]
     fn whoever_knows_some_is_told_the_later_ones() {
         let recent = Recent::default();
-        (0..5).for_each(|id| recent.add(record(id, 200)));
+        (0..5).for_each(|id| recent.push(record(id, 200)));
         let known = recent.latest();
-        assert!(recent.show(known).0.is_empty());
-        recent.add(record(5, 200));
+        assert!(recent.since(known).0.is_empty());
+        recent.push(record(5, 200));
         // A clock that goes back makes no number smaller.
-        recent.add(Record { at: 0, ..record(6, 503) });
-        let (good, failed) = recent.show(known);
+        recent.push(RequestRecord { at: 0, ..record(6, 503) });
+        let (good, failed) = recent.since(known);
         assert_eq!([good[0].id.as_str(), failed[0].id.as_str()], ["5", "6"]);
     }
 
@@ -274,11 +275,24 @@ mod tests {
         };
         let is_kept = |id| recent.picture(id, |_| true).is_some();
         (0..5).for_each(|id| keep(id, 10, 3));
-        recent.add(record(4, 200));
-        assert!(!is_kept("1") && is_kept("2") && recent.show(0).0[0].kept);
+        recent.push(record(4, 200));
+        assert!(!is_kept("1") && is_kept("2") && recent.since(0).0[0].kept);
         keep(5, PICTURES_BYTES_MAX, 3);
         assert!(!is_kept("4") && is_kept("5"));
         keep(6, PICTURES_BYTES_MAX + 1, 3);
         assert!(!is_kept("5") && !is_kept("6"), "one that fits nowhere");
+    }
+
+    #[test]
+    fn the_released_record_passes_through_with_its_fields() {
+        let recent = Recent::default();
+        let fault = Fault::new(lineside_wire::FaultCode::Busy, "the queue is full");
+        let request = ("7".to_owned(), "infer", Instant::now());
+        let flight = Flight::failed(Some(NodeId::from_bytes([2; 16])), 3);
+        let record = Record::new(9, request, Some("add".to_owned()), Some(&flight), &(&fault).into());
+        let record = Record { number: 9, queue_us: 1, run_us: 2, ..record };
+        recent.add(record.clone());
+        assert_eq!(serde_json::json!(recent.show(0)), serde_json::json!([[], [record]]));
+        assert_eq!((recent.since(0).1[0].attempts, recent.since(0).1[0].run_us), (3, 2));
     }
 }

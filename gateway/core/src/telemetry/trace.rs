@@ -29,7 +29,7 @@ use lineside_wire::{CallContext, Fault, NodeId, RunReport};
 use prometheus_client::metrics::counter::Counter;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::recent::Record;
+use super::recent::RequestRecord;
 use crate::{config::LiveConfig, errors};
 
 /// Spans that wait for the collector: a second of a busy gateway, and about a megabyte.
@@ -203,7 +203,7 @@ impl Tracer {
     }
 
     /// Ends the span of a request.
-    pub(crate) fn traced_request(&self, span: &RequestSpan, record: &Record) {
+    pub(crate) fn traced_request(&self, span: &RequestSpan, record: &RequestRecord) {
         let took = Duration::from_micros(record.total_us);
         let mut attributes = vec![
             ("lineside.request_id", Attribute::Text(record.id.clone())),
@@ -327,8 +327,8 @@ mod tests {
         std::iter::from_fn(|| waiting.try_recv().ok()).collect()
     }
 
-    fn record(status: u16) -> Record {
-        Record { status, total_us: 5_000, ..Record::default() }
+    fn record(status: u16) -> RequestRecord {
+        RequestRecord { status, total_us: 5_000, ..RequestRecord::default() }
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
         let request = tracer.trace_request(&mut None).expect("it is traced");
         for status in [400, 503] {
             let message = Some("a reason".to_owned());
-            tracer.traced_request(&request, &Record { message, code: Some("CODE"), ..record(status) });
+            tracer.traced_request(&request, &RequestRecord { message, code: Some("CODE"), ..record(status) });
         }
         let told: Vec<_> = spans(&tracer).into_iter().filter_map(|span| span.error).collect();
         assert_eq!(told, ["", "a reason"].map(|text| ("CODE".to_owned(), text.to_owned())));

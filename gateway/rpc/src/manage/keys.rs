@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_certs::{ApiKeyId, ApiKeyRow, ApiKeyState, KeyRole};
+use lineside_certs::{AccessRole, ApiKeyId, ApiKeyRow, ApiKeyState};
 use lineside_gateway_core::{
     admission::auth::{Caller, KeyRequest},
     cluster::management::Management,
@@ -24,7 +24,7 @@ const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(2);
 #[serde(deny_unknown_fields)]
 pub struct CreateParams {
     name: String,
-    role: Option<KeyRole>,
+    role: Option<AccessRole>,
     methods: Option<Vec<String>>,
     models: Option<Vec<String>>,
     expires_in_s: Option<u64>,

@@ -32,8 +32,9 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Params, RpcCall, RpcResult, Work, answer_query, read,
-    table::{self, Row, Wire},
+    Params, RpcCall, RpcResult, Work, answer_query, decode,
+    handlers::{EncodedParams, Request},
+    table::{self, Dispatch, MethodSpec, Wire},
     work,
 };
 use crate::{
@@ -221,18 +222,32 @@ impl RpcContext<'_> {
     /// Runs one call of its wire.
     pub(crate) async fn call(&self, call: Call<'_>) -> Outcome {
         let row = if self.paid.swap(false, Ordering::Relaxed) {
-            return self.run(table::find(&call.method, self.wire)?, &call).await;
+            return self.run(table::lookup(&call.method, self.wire)?, &call).await;
         } else {
             self.shard.charge(self.caller, Cost::ONE)?;
-            table::find(&call.method, self.wire)?
+            table::lookup(&call.method, self.wire)?
         };
         let _permit = self.shard.shared.capacity.enter(self.caller.charged)?;
         self.run(row, &call).await
     }
 
-    async fn run(&self, row: &Row, call: &Call<'_>) -> Outcome {
+    async fn run(&self, row: &MethodSpec, call: &Call<'_>) -> Outcome {
         let shared = &*self.shard.shared;
-        let given = match read(shared, self.caller, row, &Json(call.params))? {
+        let params = Json(call.params);
+        let decoded = match row.dispatch {
+            Dispatch::Variant(method) => decode(shared, self.caller, method, row.permission, &params)?,
+            Dispatch::Handler(handler) => {
+                row.authorize(shared, self.caller)?;
+                let request = Request {
+                    shard: self.shard,
+                    caller: &self.caller.clone().local_only(call.is_local_only),
+                    params: EncodedParams::Json(params),
+                    deadline: shared.deadline(self.arrived, self.timeout),
+                };
+                RpcCall::Ready(Box::new(handler(request).await?))
+            }
+        };
+        let given = match decoded {
             RpcCall::Query(query) => answer_query(self.shard, &query),
             RpcCall::Work(mut asked) => {
                 if let (Work::TriggerStation(params), Some(headers)) = (&mut asked, self.headers) {

@@ -6,11 +6,18 @@ mod params;
 mod records;
 
 use lineside_certs::roles;
-use lineside_gateway_core::{admission::auth::Permission, cluster::Order, inference::TaskRoute};
+use lineside_gateway_core::{
+    admission::auth::{Caller, Permission},
+    cluster::Order,
+    gateway::shared::Shared,
+    inference::TaskRoute,
+};
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
 use self::params::{CHANGE, EMBED, GENERATE, INFER, JOB, MODEL, PREDICT, RERANK, SUBMIT, VERSION};
+use super::handlers::{self, Handler};
+pub use crate::compat::{Row, find};
 use crate::manage::ManageMethod;
 pub use commissioning::CommissioningMethod;
 pub use records::RecordMethod;
@@ -76,16 +83,32 @@ pub struct Param {
 
 /// One method: what it is called, who may call it and how, what it takes and gives.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
-    pub method: Method,
-    pub name: &'static str,
+pub(crate) struct MethodSpec {
+    pub(crate) dispatch: Dispatch,
+    pub(crate) name: &'static str,
     /// What its caller must be allowed; `None` where anybody may.
-    pub permission: Option<Permission>,
+    pub(crate) permission: Option<Permission>,
     pub(crate) wires: &'static [Wire],
-    pub summary: &'static str,
-    pub takes: &'static [Param],
+    pub(crate) summary: &'static str,
+    pub(crate) takes: &'static [Param],
     /// The name of the result's schema.
-    pub gives: &'static str,
+    pub(crate) gives: &'static str,
+}
+
+impl MethodSpec {
+    /// Checks that the caller has the method's permission.
+    pub(crate) fn authorize(&self, shared: &Shared, caller: &Caller) -> Result<(), Fault> {
+        super::authorize(shared, caller, self.permission, None)
+    }
+}
+
+/// How the calls of a method reach their code.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Dispatch {
+    /// Through the released enums, which cannot gain a variant or a param.
+    Variant(Method),
+    /// Directly. A new method takes this way.
+    Handler(Handler),
 }
 
 /// The document of all this. OpenRPC gives it its name.
@@ -114,8 +137,11 @@ const fn of_task(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
-    Row { wires: JSON, ..row(Method::Task(route), name, Some(Permission::Infer), takes, gives, summary) }
+) -> MethodSpec {
+    MethodSpec {
+        wires: JSON,
+        ..row(Method::Task(route), name, Some(Permission::Infer), takes, gives, summary)
+    }
 }
 
 /// A method about jobs. They are allowed to whoever may run models.
@@ -125,14 +151,17 @@ const fn of_jobs(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
+) -> MethodSpec {
     row(Method::Jobs(call), name, Some(Permission::Infer), takes, gives, summary)
 }
 
 /// An operator's order to one machine.
-const fn of_member(order: Order, permission: Permission, summary: &'static str) -> Row {
+const fn of_member(order: Order, permission: Permission, summary: &'static str) -> MethodSpec {
     const NODE: &[Param] = &[needed("node", "NodeId", "The id of the machine.")];
-    Row { wires: JSON, ..row(Method::Member(order), order.method(), Some(permission), NODE, "Done", summary) }
+    MethodSpec {
+        wires: JSON,
+        ..row(Method::Member(order), order.method(), Some(permission), NODE, "Done", summary)
+    }
 }
 
 const fn row(
@@ -142,16 +171,27 @@ const fn row(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
-    Row { method, name, permission, wires: ALL, summary, takes, gives }
+) -> MethodSpec {
+    MethodSpec { dispatch: Dispatch::Variant(method), name, permission, wires: ALL, summary, takes, gives }
+}
+
+const fn handled_by(
+    handler: Handler,
+    name: &'static str,
+    permission: Option<Permission>,
+    takes: &'static [Param],
+    gives: &'static str,
+    summary: &'static str,
+) -> MethodSpec {
+    MethodSpec { dispatch: Dispatch::Handler(handler), name, permission, wires: ALL, summary, takes, gives }
 }
 
 /// Every method.
-pub(crate) fn rows() -> impl Iterator<Item = &'static Row> {
+pub(crate) fn rows() -> impl Iterator<Item = &'static MethodSpec> {
     TABLE.iter().chain(records::ROWS).chain(manage::ROWS).chain(commissioning::ROWS)
 }
 
-const TABLE: &[Row] = &[
+const TABLE: &[MethodSpec] = &[
     row(
         Method::Infer,
         method::INFER,
@@ -257,7 +297,7 @@ const TABLE: &[Row] = &[
         "Job",
         "Returns the job when its revision changes, or unchanged after the timeout.",
     ),
-    Row {
+    MethodSpec {
         wires: &[Wire::Socket],
         ..row(
             Method::JobsSubscribe,
@@ -288,7 +328,7 @@ const TABLE: &[Row] = &[
         "ClusterStatus",
         "Returns summary counts for the cluster.",
     ),
-    Row {
+    MethodSpec {
         wires: STREAMED,
         ..row(
             Method::ClusterWatch,
@@ -307,7 +347,7 @@ const TABLE: &[Row] = &[
         "ActivityResult",
         "Returns this gateway's requests per model and minute, for the last hour.",
     ),
-    Row {
+    MethodSpec {
         wires: SOCKET,
         ..row(
             Method::GatewayWatch,
@@ -335,8 +375,8 @@ const TABLE: &[Row] = &[
         "CheckResult",
         "Sends a test request to each target of this gateway's routes; it counts against budgets.",
     ),
-    row(
-        Method::StationsList,
+    handled_by(
+        handlers::list_stations,
         roles::STATIONS_LIST,
         Some(Permission::Statistics),
         &[],
@@ -355,7 +395,7 @@ const TABLE: &[Row] = &[
         "Inspection",
         "Has a station inspect a part, and returns the result. It is never retried.",
     ),
-    Row {
+    MethodSpec {
         wires: JSON,
         ..row(
             Method::StationsSwitch,
@@ -374,10 +414,10 @@ const TABLE: &[Row] = &[
             "Makes a station's standby the active member, between two parts.",
         )
     },
-    Row {
+    MethodSpec {
         wires: JSON,
-        ..row(
-            Method::RequestsList,
+        ..handled_by(
+            handlers::list_requests,
             gateway_method::REQUESTS_LIST,
             Some(Permission::Statistics),
             &[optional("after", "Count", "Only requests after the one with this number.")],
@@ -385,7 +425,7 @@ const TABLE: &[Row] = &[
             "Lists this gateway's recent requests and errors.",
         )
     },
-    Row {
+    MethodSpec {
         wires: JSON,
         ..row(
             Method::RequestsGet,
@@ -403,7 +443,7 @@ const TABLE: &[Row] = &[
         Permission::Drain,
         "Drains a machine: it finishes running requests, leaves the cluster and exits.",
     ),
-    Row {
+    MethodSpec {
         wires: JSON,
         ..row(
             Method::TokensCreate,
@@ -418,14 +458,17 @@ const TABLE: &[Row] = &[
         )
     },
     row(Method::Health, method::HEALTH, None, &[], "Health", "Returns whether the gateway is ready."),
-    Row { wires: JSON, ..row(Method::Discover, DISCOVER, None, &[], "OpenRpc", "Returns this document.") },
+    MethodSpec {
+        wires: JSON,
+        ..row(Method::Discover, DISCOVER, None, &[], "OpenRpc", "Returns this document.")
+    },
 ];
 
 /// The row of the method with this name.
 ///
 /// # Errors
 /// There is no such method on this wire; the text says which there are, or where it is.
-pub fn find(name: &str, wire: Wire) -> Result<&'static Row, Fault> {
+pub(crate) fn lookup(name: &str, wire: Wire) -> Result<&'static MethodSpec, Fault> {
     let row = rows().find(|row| row.name == name);
     if let Some(row) = row.filter(|row| row.wires.contains(&wire)) {
         return Ok(row);
@@ -442,7 +485,7 @@ pub fn find(name: &str, wire: Wire) -> Result<&'static Row, Fault> {
 }
 
 /// The fault of a method that another wire, or another part of the process, serves.
-pub(crate) fn unserved(row: &Row) -> Fault {
+pub(crate) fn unserved(row: &MethodSpec) -> Fault {
     Fault::new(FaultCode::MethodNotFound, format!("this gateway does not serve {}", row.name))
 }
 
@@ -464,7 +507,7 @@ mod tests {
     use lineside_wire::Role;
 
     use super::*;
-    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig, gateway::shared::Shared};
+    use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig};
 
     fn certificate(role: Role) -> Arc<PeerIdentity> {
         Arc::new(PeerIdentity {
@@ -482,7 +525,7 @@ mod tests {
     fn a_certificate_may_over_https_what_the_table_of_roles_lets_it_over_quic() {
         let shared = Shared::new(GatewayConfig::default());
         // What comes by JSON-RPC alone is in no table of roles, or means another machine there.
-        let both = |row: &&Row| row.wires.contains(&Wire::Quic);
+        let both = |row: &&MethodSpec| row.wires.contains(&Wire::Quic);
         for row in rows().filter(both) {
             for role in Role::ALL {
                 let Some(permission) = row.permission else { continue };
@@ -497,17 +540,35 @@ mod tests {
     #[test]
     fn every_name_has_one_row_and_every_method_too() {
         for (at, row) in rows().enumerate() {
-            assert!(rows().take(at).all(|above| above.name != row.name && above.method != row.method));
+            assert!(rows().take(at).all(|above| above.name != row.name));
+            if let Dispatch::Variant(method) = row.dispatch {
+                assert!(
+                    !rows()
+                        .take(at)
+                        .any(|above| matches!(above.dispatch, Dispatch::Variant(other) if other == method))
+                );
+            }
             assert!(!row.wires.is_empty(), "{}", row.name);
             for wire in [Wire::Http, Wire::Socket, Wire::Quic] {
-                let found = find(row.name, wire).map(|found| found.method);
+                let found = lookup(row.name, wire).map(|found| found.name);
                 if row.wires.contains(&wire) {
-                    assert_eq!(found, Ok(row.method));
+                    assert_eq!(found, Ok(row.name));
                 } else {
                     assert_eq!(found.map_err(|fault| fault.code), Err(FaultCode::MethodNotFound));
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_released_method_keeps_its_variant_whatever_its_dispatch() {
+        let method = |name| find(name, Wire::Http).unwrap().method;
+        assert_eq!(
+            ["infer", "stations.list", "requests.list"].map(method),
+            [Method::Infer, Method::StationsList, Method::RequestsList]
+        );
+        let released = rows().filter(|row| find(row.name, row.wires[0]).is_ok());
+        assert_eq!(released.count(), 63, "as many as `rpc.discover` of 0.5.0 lists");
     }
 
     #[test]

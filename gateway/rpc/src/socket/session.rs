@@ -35,8 +35,8 @@ use crate::{
     jsonrpc::{self, Body, Call, Document, Id, Outcome},
     methods::{
         self,
-        json::{Json, RpcContext},
-        table::{self, JOBS_SUBSCRIBE, Method, Wire},
+        json::RpcContext,
+        table::{self, JOBS_SUBSCRIBE, Wire},
     },
     services::Shard,
 };
@@ -211,15 +211,15 @@ impl Session {
     fn subscribe(&self, context: &RpcContext<'_>, watches: &Mutex<Vec<Watch>>, call: &Call<'_>) -> Outcome {
         let RpcContext { shard, caller, .. } = context;
         shard.charge(caller, Cost::ONE)?;
-        let row = table::find(&call.method, Wire::Socket)?;
-        methods::read(&shard.shared, caller, row, &Json(call.params))?;
-        let subject = match row.method {
-            Method::JobsSubscribe => {
+        let row = table::lookup(&call.method, Wire::Socket)?;
+        row.authorize(&shard.shared, caller)?;
+        let subject = match row.name {
+            JOBS_SUBSCRIBE => {
                 let Behind { cursor } = methods::json::params(call.params)?;
                 let service = shard.job_service(caller).under(context.base()?);
                 Subject::Jobs(Box::new(Feed::new(service, &cursor)?))
             }
-            Method::GatewayWatch => Subject::Page(shard.services.feed.subscribe()),
+            gateway_method::GATEWAY_WATCH => Subject::Page(shard.services.feed.subscribe()),
             _ => Subject::Members(shard.cluster.changes().ok_or_else(|| {
                 let text = "this gateway receives no membership updates: call cluster.members";
                 Fault::new(FaultCode::MethodNotFound, text)

@@ -14,7 +14,6 @@ use super::{Out, session::Session};
 use crate::{
     feed::{SentParts, Snapshot},
     jsonrpc::{self, ErrorObject},
-    methods,
     methods::table::{self, JOBS_SUBSCRIBE, Wire},
 };
 
@@ -164,7 +163,7 @@ impl Session {
     /// Who watches, if it still may: its key can have ended since the last news.
     fn watcher(&self, method: &str) -> Result<Caller, Fault> {
         let caller = self.caller()?;
-        methods::may(&self.asking.shard.shared, &caller, table::find(method, Wire::Socket)?, None)?;
+        table::lookup(method, Wire::Socket)?.authorize(&self.asking.shard.shared, &caller)?;
         Ok(caller)
     }
 

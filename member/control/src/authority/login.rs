@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_certs::PeerIdentity;
-use lineside_gateway::{GatewayRpc, LoginCode, LoginParams, Operator};
+use lineside_gateway::{GatewayRpc, LoginRequest, LoginResponse};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{Fault, FaultCode, MemberState, PayloadBuilder, Role, decode_part};
 use zeroize::Zeroizing;
@@ -37,7 +37,7 @@ async fn create(
     local: &MemberState,
     gateway: Option<&GatewayRpc>,
     guard: &PassphraseGuard,
-) -> Result<LoginCode, Fault> {
+) -> Result<LoginResponse, Fault> {
     // On a CA host a session creates keys, which the stolen certificate of another member must not be able to.
     if peer.node != local.node && peer.role != Role::Admin {
         let text =
@@ -48,7 +48,9 @@ async fn create(
         let text = format!("{} has no gateway: run it on a machine that serves the web UI", local.name);
         return Err(Fault::new(FaultCode::InvalidRequest, text));
     };
-    let LoginParams { name, passphrase, is_engineer } = decode_part(params)?;
+    let request: LoginRequest = decode_part(params)?;
+    let role = request.role();
+    let LoginRequest { name, passphrase, .. } = request;
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         let text = format!("the name must have 1 to {NAME_BYTES_MAX} bytes and no control character");
         return Err(Fault::new(FaultCode::InvalidParams, text));
@@ -61,6 +63,7 @@ async fn create(
     if let Some(passphrase) = passphrase {
         guard.check(passphrase).await?;
     }
-    let code = gateway.shared().auth.make_login_code(Operator { name, has_passphrase, is_engineer }, http);
-    Ok(LoginCode { lacks_passphrase: is_locked && !has_passphrase, ..code })
+    let mut response = gateway.shared().auth.issue_login_code(name, role, has_passphrase, http);
+    response.lacks_passphrase = is_locked && !has_passphrase;
+    Ok(response)
 }

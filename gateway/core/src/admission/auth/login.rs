@@ -13,16 +13,16 @@ use std::{
 };
 
 use http::{HeaderMap, StatusCode};
-use lineside_certs::{KeyRole, WholeApiKey};
+use lineside_certs::{AccessRole, WholeApiKey};
 use lineside_wire::{ApiKey, NAMED_METHODS};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{
-    Auth, Caller, Origin, UNAUTHENTICATED, Who, seconds,
-    sessions::{Operator, SESSION_LIFETIME, Sessions},
+    Auth, Caller, LoginResponse, Origin, UNAUTHENTICATED, Who, seconds,
+    sessions::{SESSION_LIFETIME, Sessions, User},
 };
-use crate::{config::Tls, errors::Rejection, transport::proxies};
+use crate::{errors::Rejection, transport::proxies};
 
 /// How long it can be used: long enough to set a cluster up, too short to be forgotten in the history of a browser.
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
@@ -37,38 +37,6 @@ pub(crate) struct Logins {
     is_start_ended: AtomicBool,
     /// Locked only for keys that are in no trust list.
     sessions: Mutex<Sessions>,
-}
-
-/// The params of `login.create`. Not `Debug`: the passphrase is a secret.
-#[derive(Serialize, Deserialize)]
-pub struct LoginParams {
-    /// Who logs in, for the log and for corrections.
-    pub name: String,
-    /// The passphrase of the CA key, with which the session can create keys that outlast it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passphrase: Option<String>,
-    /// Whether the role is engineer, and not operator.
-    #[serde(default)]
-    pub is_engineer: bool,
-}
-
-/// The result of `login.create`. Not `Debug`: the code is a secret.
-#[derive(Serialize, Deserialize)]
-pub struct LoginCode {
-    /// What `POST /v1/login` takes.
-    pub code: String,
-    /// In seconds since 1970.
-    pub expires: u64,
-    /// The gateway's address for other machines.
-    pub http: String,
-    /// Where its certificate for HTTPS comes from.
-    pub tls: Tls,
-    /// Keys that the session creates end with it, for lack of the CA key's passphrase.
-    #[serde(default)]
-    pub lacks_passphrase: bool,
-    /// Whether the role is engineer, which an earlier release does not know.
-    #[serde(default)]
-    pub is_engineer: bool,
 }
 
 /// The response of `POST /v1/login`.
@@ -114,17 +82,23 @@ impl Auth {
     }
 
     /// Makes a single-use code for a session at this gateway, which is reached at `http`.
-    pub fn make_login_code(&self, operator: Operator, http: SocketAddr) -> LoginCode {
-        let (secret, is_engineer) = (rand::random::<u128>(), operator.is_engineer);
-        let expires = self.login.sessions().add_code(secret, operator, seconds(self.clock.now()));
+    pub fn issue_login_code(
+        &self,
+        name: String,
+        role: AccessRole,
+        has_passphrase: bool,
+        http: SocketAddr,
+    ) -> LoginResponse {
+        let (secret, user) = (rand::random::<u128>(), User { name, role, has_passphrase });
+        let expires = self.login.sessions().add_code(secret, user, seconds(self.clock.now()));
         let code = format!("{CODE_MARK}{secret:032x}");
-        LoginCode {
+        LoginResponse {
             code,
             expires,
             http: http.to_string(),
             tls: self.config.get().tls,
             lacks_passphrase: false,
-            is_engineer,
+            role: role.into(),
         }
     }
 
@@ -135,17 +109,18 @@ impl Auth {
     pub fn log_in(&self, code: &str, address: IpAddr) -> Result<Session, Rejection> {
         let now = seconds(self.clock.now());
         let secret = code.strip_prefix(CODE_MARK).and_then(|digits| u128::from_str_radix(digits, 16).ok());
-        let Some(operator) = secret.and_then(|secret| self.login.sessions().take_code(secret, now)) else {
+        let Some(User { name, role, has_passphrase }) =
+            secret.and_then(|secret| self.login.sessions().take_code(secret, now))
+        else {
             self.count_guess(address)?;
             let text = "this login link was used, has expired or is for another machine: `lineside login` \
                         prints a new one";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text));
         };
         let expires = now + SESSION_LIFETIME.as_secs();
-        let role = if operator.is_engineer { KeyRole::Engineer } else { KeyRole::Operator };
-        let (key, known) = new_key(operator.name, role.methods(), expires);
+        let (key, known) = new_key(name, role.methods(), expires);
         tracing::info!(name = known.name, id = %key.id(), ?role, from = %address, "an operator logged in");
-        self.login.sessions().begin(known, operator.has_passphrase);
+        self.login.sessions().begin(known, has_passphrase);
         Ok(Session { key: key.to_string(), expires })
     }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use lineside_certs::AccessRole;
 use lineside_wire::ApiKey;
 
 /// How long a code is valid: the time to carry a link to a browser.
@@ -16,20 +17,19 @@ const CODES_MAX: usize = 16;
 /// Sessions at a time. One more ends the oldest.
 const SESSIONS_MAX: usize = 64;
 
-/// For whom a code was made.
+/// The user that a code was made for.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Operator {
+pub(super) struct User {
     /// For the log and for corrections.
-    pub name: String,
+    pub(super) name: String,
+    pub(super) role: AccessRole,
     /// `lineside login` was given the passphrase of the CA key.
-    pub has_passphrase: bool,
-    /// Whether the session may change stations, too.
-    pub is_engineer: bool,
+    pub(super) has_passphrase: bool,
 }
 
 struct Code {
     secret: u128,
-    operator: Operator,
+    user: User,
     expires: u64,
 }
 
@@ -37,25 +37,25 @@ struct Code {
 #[derive(Default)]
 pub(super) struct Sessions {
     codes: VecDeque<Code>,
-    /// Each with whether its operator has the passphrase.
+    /// Each with whether its user has the passphrase.
     keys: VecDeque<(Arc<ApiKey>, bool)>,
 }
 
 impl Sessions {
-    /// Adds a code for an operator, and returns when it expires.
-    pub(super) fn add_code(&mut self, secret: u128, operator: Operator, now: u64) -> u64 {
+    /// Adds a code for a user, and returns when it expires.
+    pub(super) fn add_code(&mut self, secret: u128, user: User, now: u64) -> u64 {
         let expires = now + CODE_LIFETIME.as_secs();
-        self.codes.push_back(Code { secret, operator, expires });
+        self.codes.push_back(Code { secret, user, expires });
         if self.codes.len() > CODES_MAX {
             self.codes.pop_front();
         }
         expires
     }
 
-    /// Uses up a valid code, and returns its operator.
-    pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<Operator> {
+    /// Uses up a valid code, and returns its user.
+    pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<User> {
         let at = self.codes.iter().position(|code| code.secret == secret)?;
-        self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.operator)
+        self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.user)
     }
 
     pub(super) fn begin(&mut self, key: ApiKey, has_passphrase: bool) {
@@ -82,17 +82,17 @@ impl Sessions {
 mod tests {
     use super::*;
 
-    fn operator(name: &str) -> Operator {
-        Operator { name: name.to_owned(), has_passphrase: false, is_engineer: false }
+    fn user(name: &str) -> User {
+        User { name: name.to_owned(), has_passphrase: false, role: AccessRole::Operator }
     }
 
     #[test]
     fn a_code_works_once_and_for_five_minutes() {
         let mut sessions = Sessions::default();
-        sessions.add_code(1, operator("anna"), 100);
-        sessions.add_code(2, operator("ben"), 100);
+        sessions.add_code(1, user("anna"), 100);
+        sessions.add_code(2, user("ben"), 100);
         assert_eq!(sessions.take_code(3, 100), None);
-        assert_eq!(sessions.take_code(1, 399), Some(operator("anna")));
+        assert_eq!(sessions.take_code(1, 399), Some(user("anna")));
         assert_eq!(sessions.take_code(1, 399), None);
         assert_eq!(sessions.take_code(2, 400), None);
     }
@@ -101,7 +101,7 @@ mod tests {
     fn the_oldest_codes_and_sessions_make_room_and_a_session_expires() {
         let mut sessions = Sessions::default();
         for number in 0..=64 {
-            sessions.add_code(number.into(), operator(""), 0);
+            sessions.add_code(number.into(), user(""), 0);
             sessions.begin(
                 ApiKey {
                     id: [number; 8].into(),

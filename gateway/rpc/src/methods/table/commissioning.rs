@@ -3,7 +3,7 @@
 use lineside_gateway_core::admission::auth::Permission;
 use lineside_wire::Fault;
 
-use super::{JSON, Method, Param, Row, needed, optional, row};
+use super::{JSON, Method, MethodSpec, Param, needed, optional, row};
 use crate::{commissioning::Call, methods::Params};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,14 +76,14 @@ const fn of(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
-    Row {
+) -> MethodSpec {
+    MethodSpec {
         wires: JSON,
         ..row(Method::Commissioning(method), name, Some(Permission::Stations), takes, gives, summary)
     }
 }
 
-pub(super) const ROWS: &[Row] = &[
+pub(super) const ROWS: &[MethodSpec] = &[
     of(
         CommissioningMethod::GetSettings,
         "stations.settings",

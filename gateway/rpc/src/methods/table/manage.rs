@@ -4,7 +4,7 @@ use lineside_certs::roles;
 use lineside_gateway_core::admission::auth::Permission;
 use lineside_wire::method;
 
-use super::{JSON, Method, Param, Row, needed, optional, params::MODEL, row};
+use super::{JSON, Method, MethodSpec, Param, needed, optional, params::MODEL, row};
 use crate::manage::ManageMethod;
 
 const CREATE_KEY: &[Param] = &[
@@ -28,11 +28,11 @@ const fn of(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
-    Row { wires: JSON, ..row(Method::Manage(method), name, permission, takes, gives, summary) }
+) -> MethodSpec {
+    MethodSpec { wires: JSON, ..row(Method::Manage(method), name, permission, takes, gives, summary) }
 }
 
-pub(super) const ROWS: &[Row] = &[
+pub(super) const ROWS: &[MethodSpec] = &[
     of(
         ManageMethod::ListGateways,
         "gateways.list",

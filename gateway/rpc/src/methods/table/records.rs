@@ -4,7 +4,7 @@ use lineside_gateway_core::admission::auth::Permission;
 use lineside_gateway_records::Call;
 use lineside_wire::{Fault, gateway_method};
 
-use super::{JSON, Method, Param, Row, needed, optional, row};
+use super::{JSON, Method, MethodSpec, Param, needed, optional, row};
 use crate::methods::Params;
 
 /// One of them.
@@ -66,13 +66,13 @@ const fn of(
     takes: &'static [Param],
     gives: &'static str,
     summary: &'static str,
-) -> Row {
+) -> MethodSpec {
     let permission =
         if matches!(method, RecordMethod::Correct) { Permission::Correct } else { Permission::Records };
-    Row { wires: JSON, ..row(Method::Records(method), name, Some(permission), takes, gives, summary) }
+    MethodSpec { wires: JSON, ..row(Method::Records(method), name, Some(permission), takes, gives, summary) }
 }
 
-pub(super) const ROWS: &[Row] = &[
+pub(super) const ROWS: &[MethodSpec] = &[
     of(
         RecordMethod::Search,
         "records.search",

@@ -1,0 +1,53 @@
+//! The roles of API keys and logins.
+
+use lineside_wire::{gateway_method, method};
+
+use crate::API_KEY_PUSH;
+
+/// A usual set of methods for an API key or a login. The key holds the methods, not the role.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum AccessRole {
+    /// Runs models, and sees which there are.
+    #[default]
+    Client,
+    /// Uses the web UI. It neither admits a machine nor shuts one down.
+    Operator,
+    /// An operator who also adds and changes stations.
+    Engineer,
+}
+
+impl AccessRole {
+    /// The role's name on the command line and on the wire.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Operator => "operator",
+            Self::Engineer => "engineer",
+        }
+    }
+
+    /// The methods of a key in this role.
+    #[must_use]
+    pub fn methods(self) -> Vec<String> {
+        let methods: &[&str] = match self {
+            Self::Client => &[method::INFER, method::MODELS_LIST, method::MODELS_GET],
+            Self::Operator | Self::Engineer => &[
+                method::INFER,
+                "models.*",
+                "cluster.*",
+                method::MEMBER_CORDON,
+                gateway_method::REQUESTS_GET,
+                API_KEY_PUSH,
+                gateway_method::RECORDS,
+                gateway_method::RECORDS_CORRECT,
+                gateway_method::KEYS_MANAGE,
+                gateway_method::JOBS_ALL,
+            ],
+        };
+        let stations = (self == Self::Engineer).then_some(&gateway_method::STATIONS_MANAGE);
+        methods.iter().chain(stations).map(|method| (*method).to_owned()).collect()
+    }
+}

@@ -1,0 +1,34 @@
+//! Released types that cannot grow, as views of their successors.
+
+use crate::AccessRole;
+
+/// The variants of [`AccessRole`] in 0.5.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyRole {
+    /// Runs models, and sees which there are.
+    #[default]
+    Client,
+    /// Uses the web UI. It neither admits a machine nor shuts one down.
+    Operator,
+    /// An operator who also adds and changes stations.
+    Engineer,
+}
+
+impl KeyRole {
+    /// The methods of a key in this role.
+    #[must_use]
+    pub fn methods(self) -> Vec<String> {
+        AccessRole::from(self).methods()
+    }
+}
+
+impl From<KeyRole> for AccessRole {
+    fn from(role: KeyRole) -> Self {
+        match role {
+            KeyRole::Client => Self::Client,
+            KeyRole::Operator => Self::Operator,
+            KeyRole::Engineer => Self::Engineer,
+        }
+    }
+}
