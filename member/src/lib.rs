@@ -43,6 +43,7 @@ pub(crate) mod health;
 pub(crate) mod problems;
 
 mod backup;
+mod compat;
 mod lifecycle;
 
 use lineside_certs::Token;
@@ -51,7 +52,7 @@ use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use self::{
-    config::Config,
+    config::{Config, Settings},
     lifecycle::{bootstrap, panic_hook, signals, start, stop},
 };
 
@@ -84,6 +85,7 @@ pub use self::lifecycle::{
     systemd_notify::SystemdNotifier,
 };
 pub use backup::{Restore, Restored, backup_sources};
+pub use compat::run;
 pub use lifecycle::options::{OnStarted, RunOptions};
 
 /// What this machine is after [`join`].
@@ -118,14 +120,18 @@ pub fn join(config: &Config, roles: Roles, token: Token) -> Result<Membership, M
 ///
 /// # Errors
 /// It cannot start, or a part of it ended by a defect.
-pub fn run(config: &Config, roles: Roles, options: &RunOptions) -> Result<Shutdown, MemberError> {
+pub fn run_with_settings(
+    settings: &Settings,
+    roles: Roles,
+    options: &RunOptions,
+) -> Result<Shutdown, MemberError> {
     panic_hook::install();
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let mut signals = signals::Signals::listen(options.exit_with_parent, options.drain.clone(), options.reload.clone())?;
         let reloads = signals.reloads();
         let mut running = tokio::select! {
-            running = start::start(config, roles, options, reloads) => running?,
+            running = start::start(settings, roles, options, reloads) => running?,
             who = signals.first() => return Err(MemberError::new(
                 FailureKind::Failed,
                 "this machine did not join the cluster",

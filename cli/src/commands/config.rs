@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use crate::{
-    config::{LoadedConfig, Style, load_file, sample, show_json, show_text},
+    config::{Settings, Style, sample},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
     shared_args::SettingsArgs,
@@ -78,9 +78,9 @@ fn check(args: CheckArgs) -> Outcome {
                 let what = format!("cannot read {}", file.display());
                 Failure::new(Exit::Config, what, error, "name an existing, readable file")
             })?;
-            (load_file(file, &bytes)?, file.display().to_string())
+            (Settings::load_file(file, &bytes)?, file.display().to_string())
         }
-        None => (args.settings.load(Vec::new())?, "the configuration".to_owned()),
+        None => (args.settings.config_source(Vec::new()).settings()?, "the configuration".to_owned()),
     };
     loaded.check(true)?;
     // A file that is checked on its own may be meant for another machine.
@@ -94,13 +94,17 @@ fn check(args: CheckArgs) -> Outcome {
 }
 
 fn show(args: ShowArgs) -> Outcome {
-    let loaded = if args.default { LoadedConfig::default() } else { args.settings.load(Vec::new())? };
+    let loaded = if args.default {
+        Settings::default()
+    } else {
+        args.settings.config_source(Vec::new()).settings()?
+    };
     match args.format.output {
-        Format::Json => output::json(&show_json(&loaded))?,
+        Format::Json => output::json(&loaded.to_json())?,
         Format::Table if args.default => output::data(sample())?,
         Format::Table => {
             let style = if args.origin { Style::Origins } else { Style::Plain };
-            output::data(show_text(&loaded, style))?;
+            output::data(loaded.to_toml(style))?;
         }
     }
     Ok(Exit::Ok)

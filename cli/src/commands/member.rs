@@ -197,7 +197,7 @@ fn start(
     (exit_with_parent, no_init, join): (bool, bool, Option<Token>),
     beginning: Beginning,
 ) -> Result<Shutdown, Failure> {
-    let loaded = config_source.load()?;
+    let loaded = config_source.settings()?;
     loaded.check(roles.gateway)?;
     log::start(&loaded.config.log);
     // A service downloads nothing: systemd would repeat a failed download every two seconds.
@@ -223,7 +223,7 @@ fn start(
         on_started: Some(greeter(loaded.config.clone())),
         ..RunOptions::default()
     };
-    Ok(member::run(&loaded.config, roles, &options)?)
+    Ok(member::run_with_settings(&loaded, roles, &options)?)
 }
 
 /// Puts a new process in the place of this one, with the same command line. Returns only if that fails.

@@ -14,7 +14,7 @@ use super::{
     setting::Raw,
     tables::{Table, TableKey, path},
 };
-use crate::{loaded::LoadedConfig, origin::Origin, sections::Config};
+use crate::{loaded::LoadedConfig, origin::Origin, sections::Config, settings::Settings};
 
 /// Below the data directory: where relative paths lead.
 pub const SECRETS_DIRECTORY: &str = "secrets";
@@ -55,13 +55,15 @@ pub struct PushedFile {
     pub is_outside: bool,
 }
 
-impl Config {
+impl Settings {
     /// Lists the files that these settings name.
     pub fn files(&self) -> Vec<NamedFile> {
         let mut files: Vec<_> = KEYS.iter().filter_map(|key| file_of_key(self, key)).collect();
-        files.extend(self.brokers.iter().flat_map(files_of_table).map(|(_, file)| file));
-        files.extend(self.gateway.routing.upstreams.iter().flat_map(files_of_table).map(|(_, file)| file));
-        files.extend(self.stations.iter().flat_map(files_of_table).map(|(_, file)| file));
+        files.extend(self.config.brokers.iter().flat_map(files_of_table).map(|(_, file)| file));
+        files.extend(
+            self.config.gateway.routing.upstreams.iter().flat_map(files_of_table).map(|(_, file)| file),
+        );
+        files.extend(self.config.stations.iter().flat_map(files_of_table).map(|(_, file)| file));
         files
     }
 }
@@ -127,19 +129,19 @@ impl<'a> Locator<'a> {
     }
 
     /// Locates all other pushed files. Those that break the rule stay where earlier releases found them.
-    pub(super) fn locate_pushed(&self, config: &mut Config) -> Vec<PushedFile> {
+    pub(super) fn locate_pushed(&self, settings: &mut Settings) -> Vec<PushedFile> {
         let mut files = Vec::new();
-        for broker in &mut config.brokers {
+        for broker in &mut settings.config.brokers {
             for (key, file) in files_of_table(broker) {
                 let Some(pushed) = self.locate(file) else { continue };
                 (key.set)(broker, &raw(&pushed.file.path));
                 files.push(pushed);
             }
         }
-        let named: Vec<_> = KEYS.iter().filter_map(|key| Some((key, file_of_key(config, key)?))).collect();
+        let named: Vec<_> = KEYS.iter().filter_map(|key| Some((key, file_of_key(settings, key)?))).collect();
         for (key, file) in named {
             let Some(pushed) = self.locate(file) else { continue };
-            (key.set)(config, &raw(&pushed.file.path));
+            (key.set)(settings, &raw(&pushed.file.path));
             files.push(pushed);
         }
         files
@@ -164,12 +166,12 @@ impl<'a> Locator<'a> {
     }
 }
 
-fn file_of_key(config: &Config, key: &Key) -> Option<NamedFile> {
-    let path = named(key.allowed, || (key.get)(config), || (key.get)(&Config::default()))?;
+fn file_of_key(settings: &Settings, key: &Key) -> Option<NamedFile> {
+    let path = named(key.allowed, || (key.get)(settings), || (key.get)(&Settings::default()))?;
     // The keys of one feature begin with the same word: `traces`, `traces_proxy`, `traces_headers_file`.
     let feature = |key: &Key| (key.section, key.name.split('_').next());
     let related = KEYS.iter().filter(|other| feature(other) == feature(key));
-    let destination = related.map(|other| (other.get)(config)).collect();
+    let destination = related.map(|other| (other.get)(settings)).collect();
     Some(NamedFile { key: key.path(), owner: key.path(), path, destination })
 }
 

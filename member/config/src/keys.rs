@@ -16,7 +16,7 @@ use super::{
     Size,
     setting::{AsRate, InBytes, OrNone, Raw, Setting, read_list, read_member_address, read_or_auto},
 };
-use crate::sections::{Config, NAME_CHARS_MAX};
+use crate::{sections::NAME_CHARS_MAX, settings::Settings};
 
 /// Times that a call may take. Below, the network alone takes longer; above, a caller should ask for a job.
 pub(super) const DEADLINES: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
@@ -119,11 +119,11 @@ pub(super) struct Key {
     /// What it does and what another value costs; lines of at most 100 characters.
     pub(super) about: &'static str,
     /// Reads a value into the configuration; `false` when it is not allowed.
-    pub(super) set: fn(&mut Config, &Raw) -> bool,
+    pub(super) set: fn(&mut Settings, &Raw) -> bool,
     /// The value as TOML.
-    pub(super) get: fn(&Config) -> toml::Value,
+    pub(super) get: fn(&Settings) -> toml::Value,
     /// Takes the value over from another configuration while a member runs; `None` where that needs a restart.
-    pub(super) take: Option<fn(&mut Config, &Config)>,
+    pub(super) take: Option<fn(&mut Settings, &Settings)>,
 }
 
 impl Key {
@@ -138,9 +138,9 @@ impl Key {
     }
 
     /// The value as people see it.
-    pub(super) fn shown(&self, config: &Config) -> toml::Value {
+    pub(super) fn shown(&self, config: &Settings) -> toml::Value {
         let value = (self.get)(config);
-        let is_set = value != (self.get)(&Config::default());
+        let is_set = value != (self.get)(&Settings::default());
         if self.is_secret() && is_set { toml::Value::String(HIDDEN.to_owned()) } else { value }
     }
 
@@ -152,10 +152,10 @@ impl Key {
 
 /// One row for each setting: what is allowed, what it does. `live` puts a change in force while a member runs, `as` names
 /// another way to write its type than the usual one, `via` another way to read it, `if` a rule for its values, `with` the
-/// getter and setter of a value that is not one field.
+/// getter and setter of a value that is not one field, and `in` its field of [`Settings`], if its section has none.
 macro_rules! keys {
     ($(
-        $section:ident.$name:ident $(with $get:ident $set:ident)?:
+        $section:ident.$name:ident $(in $field:ident)? $(with $get:ident $set:ident)?:
         $($live:ident)? $allowed:literal $(as $form:ident)? $(via $read:expr)? $(, if $valid:expr)?;
         $about:literal
     )*) => {
@@ -167,32 +167,34 @@ macro_rules! keys {
             about: $about,
             set: |config, raw| {
                 let Some(value) = keys!(@read raw $($form)? $(, $read)?) else { return false };
-                let _place = &keys!(@get config.$section.$name $($get)?);
+                let _place = &keys!(@get config.$section.$name $(in $field)? $($get)?);
                 $(if !check(&value, _place, $valid) {
                     return false;
                 })?
-                keys!(@set config.$section.$name $($set)? = value);
+                keys!(@set config.$section.$name $(in $field)? $($set)? = value);
                 true
             },
-            get: |config| keys!(@write keys!(@get config.$section.$name $($get)?), $($form)?),
-            take: keys!(@take $section.$name $($live)? $(, $get $set)?),
+            get: |config| keys!(@write keys!(@get config.$section.$name $(in $field)? $($get)?), $($form)?),
+            take: keys!(@take $($live)?: $section.$name $(in $field)? $(, $get $set)?),
         },)*];
     };
-    (@get $config:ident.$section:ident.$name:ident) => { $config.$section.$name };
-    (@get $config:ident.$section:ident.$name:ident $get:ident) => { $config.$section.$get() };
-    (@set $config:ident.$section:ident.$name:ident = $value:ident) => { $config.$section.$name = $value };
-    (@set $config:ident.$section:ident.$name:ident $set:ident = $value:ident) => { $config.$section.$set($value) };
+    (@get $config:ident.$section:ident.$name:ident) => { $config.config.$section.$name };
+    (@get $config:ident.$section:ident.$name:ident in $field:ident) => { $config.$field };
+    (@get $config:ident.$section:ident.$name:ident $get:ident) => { $config.config.$section.$get() };
+    (@set $config:ident.$section:ident.$name:ident = $value:ident) => { $config.config.$section.$name = $value };
+    (@set $config:ident.$section:ident.$name:ident in $field:ident = $value:ident) => { $config.$field = $value };
+    (@set $config:ident.$section:ident.$name:ident $set:ident = $value:ident) => { $config.config.$section.$set($value) };
     (@read $raw:ident) => { Setting::read($raw) };
     (@read $raw:ident $form:ident) => { $form::read($raw) };
     (@read $raw:ident, $read:expr) => { ($read)($raw) };
     (@write $value:expr,) => { $value.write() };
     (@write $value:expr, $form:ident) => { $form::write(&$value) };
-    (@take $section:ident.$name:ident) => { None };
-    (@take $section:ident.$name:ident live) => {
-        Some(|config, new| config.$section.$name.clone_from(&new.$section.$name))
+    (@take : $($place:tt)*) => { None };
+    (@take live: $section:ident.$name:ident, $get:ident $set:ident) => {
+        Some(|old, new| old.config.$section.$set(new.config.$section.$get()))
     };
-    (@take $section:ident.$name:ident live, $get:ident $set:ident) => {
-        Some(|config, new| config.$section.$set(new.$section.$get()))
+    (@take live: $($place:tt)*) => {
+        Some(|old, new| keys!(@get old.$($place)*).clone_from(&keys!(@get new.$($place)*)))
     };
 }
 
@@ -557,16 +559,51 @@ mod tests {
 
     fn takes(path: &str, raw: &Raw) -> bool {
         let key = KEYS.iter().find(|key| key.path() == path).expect("the key is there");
-        (key.set)(&mut Config::default(), raw)
+        (key.set)(&mut Settings::default(), raw)
+    }
+
+    /// A row with `in`. Any field of `Settings` will do, so these use the origins.
+    mod outside_of_config {
+        use std::collections::BTreeMap;
+
+        use super::*;
+        use crate::Origin;
+
+        impl Setting for BTreeMap<String, Origin> {
+            fn read(raw: &Raw) -> Option<Self> {
+                Some([(raw.text()?.to_owned(), Origin::Default)].into())
+            }
+
+            fn write(&self) -> toml::Value {
+                self.keys().map(String::as_str).collect::<String>().into()
+            }
+        }
+
+        keys! {
+            gateway.at_once in origins: live "a text";
+            "Changes while the member runs."
+            gateway.at_restart in origins: "a text";
+            "Needs a restart."
+        }
+    }
+
+    #[test]
+    fn a_key_of_a_released_section_can_have_its_field_outside_of_config() {
+        let [live, later] = outside_of_config::KEYS else { panic!("there are two rows") };
+        let (mut running, mut new) = (Settings::default(), Settings::default());
+        assert!((live.set)(&mut new, &Raw::Text("on".to_owned())));
+        live.take.unwrap()(&mut running, &new);
+        assert_eq!((live.path(), (live.get)(&running)), ("gateway.at_once".to_owned(), "on".into()));
+        assert!(later.take.is_none());
     }
 
     #[test]
     fn every_default_is_allowed() {
         for key in KEYS {
-            let raw = crate::setting::raw(&(key.get)(&Config::default()));
-            let mut config = Config::default();
+            let raw = crate::setting::raw(&(key.get)(&Settings::default()));
+            let mut config = Settings::default();
             assert!((key.set)(&mut config, &raw), "{}", key.path());
-            assert_eq!(config, Config::default(), "{}", key.path());
+            assert_eq!(config.config, Settings::default().config, "{}", key.path());
         }
     }
 
@@ -578,7 +615,7 @@ mod tests {
                 (Raw::Text("0.1".to_owned()), toml::Value::Float(0.1)),
                 (Raw::Integer(900), toml::Value::Integer(900)),
             ] {
-                let mut config = Config::default();
+                let mut config = Settings::default();
                 assert!((key.set)(&mut config, &raw), "{}", key.path());
                 assert_eq!((key.get)(&config), written);
             }

@@ -7,6 +7,7 @@
 #![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
 
 mod brokers;
+mod compat;
 mod error;
 mod files;
 pub mod history;
@@ -22,6 +23,7 @@ pub mod revisions;
 mod routes;
 mod sections;
 mod setting;
+mod settings;
 mod show;
 mod stations;
 mod tables;
@@ -33,21 +35,23 @@ mod upstreams;
 pub use lineside_gateway::{GatewayConfig, JobsConfig, Tls};
 pub use lineside_jobs::ReplicationSecret;
 
+pub use compat::{changed_keys, load, load_file, show_json, show_text};
 pub use error::{InvalidConfig, Mistake};
 pub use files::{NamedFile, PushedFile, SECRETS_DIRECTORY};
 pub use keys::is_level;
-pub use load::{ConfigSource, Flag, Sources, load, load_file, load_pushed};
+pub use load::{ConfigSource, Flag, Sources, load_pushed};
 pub use loaded::LoadedConfig;
 pub use merge::REPLACES_ALL;
 pub use origin::Origin;
 pub use pushed::{Beginning, PushedSettings};
-pub use reload::{BrokerChange, ChangedKeys, changed_keys};
+pub use reload::{BrokerChange, ChangedKeys};
 pub use restored::{RESTORED_FILE, restored_settings};
 pub use revisions::next_counter;
 pub use sections::{
     ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
     Preset, host_name, usual_data_dir,
 };
-pub use show::{Style, sample, show_json, show_text};
+pub use settings::Settings;
+pub use show::{Style, sample};
 pub use stations::{draft, history as station_history, judging::Judging, recipes};
 pub use units::{Size, read_time};

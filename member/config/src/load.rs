@@ -19,7 +19,7 @@ use toml::de::{DeTable, DeValue};
 use super::{
     GatewayConfig, Tls,
     error::{InvalidConfig, Mistake},
-    files::{Locator, PushedFile},
+    files::Locator,
     keys::{KEYS, Key},
     merge::is_merged,
     pushed::PushedSettings,
@@ -34,6 +34,7 @@ use crate::{
     origin::Origin,
     sections::{Config, Control, Node},
     setting::raw_spanned,
+    settings::Settings,
 };
 
 /// Read when no file is named and it is there.
@@ -99,15 +100,15 @@ impl ConfigSource {
     ///
     /// # Errors
     /// Every mistake that was found.
-    pub fn load(&self) -> Result<LoadedConfig, InvalidConfig> {
-        load(&self.sources())
+    pub fn settings(&self) -> Result<Settings, InvalidConfig> {
+        Settings::load(&self.sources())
     }
 
     /// The same as they would be with this text as the pushed settings.
     ///
     /// # Errors
     /// Every mistake that was found.
-    pub fn load_with(&self, pushed: &[u8]) -> Result<LoadedConfig, InvalidConfig> {
+    pub fn settings_with(&self, pushed: &[u8]) -> Result<Settings, InvalidConfig> {
         load_with(&self.sources(), Some((&self.pushed().file(), pushed)))
     }
 
@@ -121,30 +122,44 @@ impl ConfigSource {
     }
 }
 
-/// Loads the settings from their sources.
-///
-/// # Errors
-/// Every mistake that was found.
-pub fn load(sources: &Sources) -> Result<LoadedConfig, InvalidConfig> {
-    let pushed = pushed(sources);
-    let file = pushed.file();
-    match pushed.read() {
-        Ok(text) => load_with(sources, text.as_deref().map(|text| (&*file, text))),
-        // A command of somebody else, to whom the member's directory is closed.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => load_with(sources, None),
-        Err(error) => {
-            let mistakes = vec![Mistake::Unreadable { file, reason: error.to_string() }];
-            Err(InvalidConfig { mistakes })
+impl Settings {
+    /// Loads the settings from their sources.
+    ///
+    /// # Errors
+    /// Every mistake that was found.
+    pub fn load(sources: &Sources) -> Result<Self, InvalidConfig> {
+        let pushed = pushed(sources);
+        let file = pushed.file();
+        match pushed.read() {
+            Ok(text) => load_with(sources, text.as_deref().map(|text| (&*file, text))),
+            // A command of somebody else, to whom the member's directory is closed.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => load_with(sources, None),
+            Err(error) => {
+                let mistakes = vec![Mistake::Unreadable { file, reason: error.to_string() }];
+                Err(InvalidConfig { mistakes })
+            }
         }
+    }
+
+    /// Loads the settings from the bytes of one file alone: no environment, no flags.
+    ///
+    /// # Errors
+    /// Every mistake that was found.
+    pub fn load_file(file: &Path, bytes: &[u8]) -> Result<Self, InvalidConfig> {
+        let mut loading = Loading::default();
+        // The file may be one for `config push`.
+        loading.file(file, bytes, Layer::Pushed);
+        loading.resolve_files(&loading.settings.config.data_dir(), None);
+        loading.finish()
     }
 }
 
 /// The pushed settings are in the data directory, which the others name.
 fn pushed(sources: &Sources) -> PushedSettings {
-    PushedSettings::of(gathered(sources, None, []).config.data_dir())
+    PushedSettings::of(gathered(sources, None, []).settings.config.data_dir())
 }
 
-fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<LoadedConfig, InvalidConfig> {
+fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<Settings, InvalidConfig> {
     // Found without the pushed settings, so these cannot move the directory of secrets.
     let store = self::pushed(sources);
     let guard = store.guard();
@@ -181,18 +196,6 @@ fn gathered<'a>(
     loading
 }
 
-/// Loads the settings from the bytes of one file alone: no environment, no flags.
-///
-/// # Errors
-/// Every mistake that was found.
-pub fn load_file(file: &Path, bytes: &[u8]) -> Result<LoadedConfig, InvalidConfig> {
-    let mut loading = Loading::default();
-    // The file may be one for `config push`.
-    loading.file(file, bytes, Layer::Pushed);
-    loading.resolve_files(&loading.config.data_dir(), None);
-    loading.finish()
-}
-
 /// Loads a pushed text alone. Its files are located and confined as on the member with the settings `own`.
 ///
 /// # Errors
@@ -200,9 +203,9 @@ pub fn load_file(file: &Path, bytes: &[u8]) -> Result<LoadedConfig, InvalidConfi
 pub fn load_pushed(text: &str, own: &Config) -> Result<LoadedConfig, InvalidConfig> {
     let (mut loading, file) = (Loading::default(), Path::new("the settings"));
     loading.file(file, text.as_bytes(), Layer::Pushed);
-    loading.config.member.secret_dirs.clone_from(&own.member.secret_dirs);
+    loading.settings.config.member.secret_dirs.clone_from(&own.member.secret_dirs);
     loading.resolve_files(&own.data_dir(), Some(file));
-    loading.finish()
+    Ok(loading.finish()?.base)
 }
 
 /// The role of a file among the sources.
@@ -228,10 +231,10 @@ impl Layer {
 
 #[derive(Default)]
 struct Loading {
-    config: Config,
+    /// Gets its origins at the end, so that they can be read while a value is changed.
+    settings: Settings,
     origins: BTreeMap<String, Origin>,
     mistakes: Vec<Mistake>,
-    pushed_files: Vec<PushedFile>,
 }
 
 impl Loading {
@@ -261,7 +264,8 @@ impl Loading {
             {
                 continue;
             }
-            let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes, .. } = self;
+            let Self { settings, origins, mistakes } = self;
+            let Config { brokers, gateway, stations, .. } = &mut settings.config;
             let reader = &mut Reader { place: &place, origins, mistakes };
             let name: &str = section.get_ref();
             match name {
@@ -295,7 +299,7 @@ impl Loading {
         }
         for (name, value) in entries {
             let path = format!("{section}.{}", name.get_ref());
-            if !matches!(layer, Layer::Restored) || has_default(&self.config, &path) {
+            if !matches!(layer, Layer::Restored) || has_default(&self.settings, &path) {
                 self.set(&path, &raw_spanned(value), place(name.span()));
             }
         }
@@ -303,16 +307,16 @@ impl Loading {
 
     /// Locates the files that the settings name, and confines those from the file `pushed`.
     fn resolve_files(&mut self, data_dir: &Path, pushed: Option<&Path>) {
-        let locator = Locator::new(&self.config, data_dir, &self.origins, pushed);
-        for upstream in &mut self.config.gateway.routing.upstreams {
+        let locator = Locator::new(&self.settings.config, data_dir, &self.origins, pushed);
+        for upstream in &mut self.settings.config.gateway.routing.upstreams {
             self.mistakes.extend(locator.confine(upstream));
         }
-        for station in &mut self.config.stations {
+        for station in &mut self.settings.config.stations {
             self.mistakes.extend(locator.confine(station));
             let place = locator.pushed_at(&tables::path(station));
             self.mistakes.extend(place.and_then(|place| stations::pushed_command(station, place)));
         }
-        self.pushed_files = locator.locate_pushed(&mut self.config);
+        self.settings.pushed_files = locator.locate_pushed(&mut self.settings);
     }
 
     fn environment(&mut self, variables: &[(String, String)]) {
@@ -336,7 +340,7 @@ impl Loading {
         let Some(key) = KEYS.iter().find(|key| key.path() == path) else {
             return self.unknown(place, path);
         };
-        if (key.set)(&mut self.config, raw) {
+        if (key.set)(&mut self.settings, raw) {
             self.origins.insert(path.to_owned(), place);
         } else {
             // Mistakes are logged.
@@ -357,7 +361,7 @@ impl Loading {
         self.mistakes.push(Mistake::UnknownKey { place, key: key.to_owned(), suggestion });
     }
 
-    fn finish(mut self) -> Result<LoadedConfig, InvalidConfig> {
+    fn finish(mut self) -> Result<Settings, InvalidConfig> {
         self.check_models();
         self.check_heartbeat();
         self.check_deadlines();
@@ -372,7 +376,8 @@ impl Loading {
         // In the order of the file; what is of no file keeps its place behind.
         self.mistakes.sort_by_key(Mistake::line);
         fail_on(self.mistakes)?;
-        Ok(LoadedConfig { config: self.config, origins: self.origins, pushed_files: self.pushed_files })
+        self.settings.origins = self.origins;
+        Ok(self.settings)
     }
 
     /// Two settings that do not fit together; the place is that of the first of `keys` that somebody set.
@@ -383,7 +388,7 @@ impl Loading {
     }
 
     fn check_models(&mut self) {
-        let Node { control, on_demand, memory_max, ref load, .. } = self.config.node;
+        let Node { control, on_demand, memory_max, ref load, .. } = self.settings.config.node;
         if control != Control::Explicit && load.is_some() {
             let why = "it is set, and only used where node.control is \"explicit\"".to_owned();
             self.conflict(&["node.load"], why, "set node.control to \"explicit\", or leave it out");
@@ -395,7 +400,9 @@ impl Loading {
     }
 
     fn check_backup(&mut self) {
-        if self.config.backup.directory.0.is_some() && self.config.backup.passphrase_file.0.is_none() {
+        if self.settings.config.backup.directory.0.is_some()
+            && self.settings.config.backup.passphrase_file.0.is_none()
+        {
             let why = "a scheduled backup cannot prompt for its passphrase".to_owned();
             self.conflict(&["backup.directory"], why, "set backup.passphrase_file, too");
         }
@@ -403,7 +410,7 @@ impl Loading {
 
     fn check_heartbeat(&mut self) {
         // By the values in force: a preset's timeout may be too long for an interval that was set.
-        if let Err(error) = self.config.member.pace().check() {
+        if let Err(error) = self.settings.config.member.pace().check() {
             self.conflict(
                 &["member.probe_timeout", "member.probe_interval", "member.preset"],
                 error.to_string(),
@@ -413,7 +420,7 @@ impl Loading {
     }
 
     fn check_deadlines(&mut self) {
-        let GatewayConfig { deadline, deadline_max, .. } = self.config.gateway;
+        let GatewayConfig { deadline, deadline_max, .. } = self.settings.config.gateway;
         if deadline_max < deadline {
             self.conflict(
                 &["gateway.deadline", "gateway.deadline_max"],
@@ -425,7 +432,7 @@ impl Loading {
 
     /// A timeout that the settings name limits a request in chunks as a whole, also if it is the default's value.
     fn limit_chunks(&mut self) {
-        let gateway = &mut self.config.gateway;
+        let gateway = &mut self.settings.config.gateway;
         if self.origins.contains_key("gateway.deadline") {
             gateway.chunked_deadline = gateway.deadline;
         } else if self.origins.contains_key("gateway.deadline_max") {
@@ -434,7 +441,7 @@ impl Loading {
     }
 
     fn check_ejection(&mut self) {
-        let GatewayConfig { eject_time, eject_time_max, .. } = self.config.gateway;
+        let GatewayConfig { eject_time, eject_time_max, .. } = self.settings.config.gateway;
         if eject_time_max < eject_time {
             self.conflict(
                 &["gateway.eject_time", "gateway.eject_time_max"],
@@ -446,7 +453,7 @@ impl Loading {
 
     fn check_tls(&mut self) {
         let GatewayConfig { tls, tls_only, tls_certificate, tls_key, tls_names, .. } =
-            self.config.gateway.clone();
+            self.settings.config.gateway.clone();
         let files = [("gateway.tls_certificate", tls_certificate), ("gateway.tls_key", tls_key)];
         for (key, file) in files {
             match (tls, file.is_some()) {
@@ -475,7 +482,7 @@ impl Loading {
     }
 
     fn check_virtual_ip(&mut self) {
-        let gateway = self.config.gateway.clone();
+        let gateway = self.settings.config.gateway.clone();
         if gateway.tls != Tls::Cluster && gateway.virtual_ip_name.is_some() {
             let why = "it is set, and only used where gateway.tls is \"cluster\"".to_owned();
             self.conflict(
@@ -508,7 +515,7 @@ impl Loading {
     }
 
     fn check_ports(&mut self) {
-        let GatewayConfig { http, grpc, .. } = self.config.gateway;
+        let GatewayConfig { http, grpc, .. } = self.settings.config.gateway;
         if http.port() != 0 && grpc.is_some_and(|grpc| grpc.port() == http.port()) {
             self.conflict(
                 &["gateway.grpc", "gateway.http"],
@@ -519,13 +526,13 @@ impl Loading {
     }
 
     fn check_jobs(&mut self) {
-        if let Err((setting, why)) = self.config.jobs.check() {
+        if let Err((setting, why)) = self.settings.config.jobs.check() {
             self.conflict(&[setting], why, "fix the list, or remove it");
         }
     }
 
     fn check_brokers(&mut self) {
-        if !self.config.jobs.enabled && !self.config.brokers.is_empty() {
+        if !self.settings.config.jobs.enabled && !self.settings.config.brokers.is_empty() {
             let why = "their messages become jobs, and jobs.enabled is false".to_owned();
             self.conflict(
                 &[BrokerConfig::SECTION],

@@ -8,7 +8,7 @@ use super::{
     keys::{KEYS, Key},
     tables::{SECTIONS, Table, path},
 };
-use crate::sections::Config;
+use crate::{sections::Config, settings::Settings};
 
 /// The settings that differ between two configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +20,23 @@ pub struct ChangedKeys {
 }
 
 impl ChangedKeys {
+    /// Compares two configurations, setting by setting.
+    pub fn between(old: &Settings, new: &Settings) -> Self {
+        let differs = KEYS.iter().filter(|key| (key.get)(old) != (key.get)(new));
+        let (live, later): (Vec<_>, Vec<_>) = differs.partition(|key| key.take.is_some());
+        let paths = |keys: Vec<&Key>| keys.into_iter().map(Key::path).collect();
+        let mut changed = Self { live: paths(live), later: paths(later) };
+        let (old, new) = (&old.config, &new.config);
+        if old.brokers != new.brokers {
+            changed.later.push(BrokerConfig::SECTION.to_owned());
+        }
+        changed.live.extend(changed_tables(&old.stations, &new.stations));
+        let (old, new) = (&old.gateway.routing, &new.gateway.routing);
+        changed.live.extend(changed_tables(&old.upstreams, &new.upstreams));
+        changed.live.extend(changed_tables(&old.routes, &new.routes));
+        changed
+    }
+
     /// Drops the settings that have no effect on a member without a gateway.
     pub fn drop_gateway_keys(&mut self) {
         for keys in [&mut self.live, &mut self.later] {
@@ -32,22 +49,6 @@ impl ChangedKeys {
             });
         }
     }
-}
-
-/// Compares two configurations, setting by setting.
-pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
-    let differs = KEYS.iter().filter(|key| (key.get)(old) != (key.get)(new));
-    let (live, later): (Vec<_>, Vec<_>) = differs.partition(|key| key.take.is_some());
-    let paths = |keys: Vec<&Key>| keys.into_iter().map(Key::path).collect();
-    let mut changed = ChangedKeys { live: paths(live), later: paths(later) };
-    if old.brokers != new.brokers {
-        changed.later.push(BrokerConfig::SECTION.to_owned());
-    }
-    changed.live.extend(changed_tables(&old.stations, &new.stations));
-    let (old, new) = (&old.gateway.routing, &new.gateway.routing);
-    changed.live.extend(changed_tables(&old.upstreams, &new.upstreams));
-    changed.live.extend(changed_tables(&old.routes, &new.routes));
-    changed
 }
 
 /// The tables that are new, different or gone, as `upstreams.NAME`.
@@ -100,19 +101,21 @@ impl fmt::Display for BrokerChange {
     }
 }
 
-impl Config {
+impl Settings {
     /// Takes over those settings of another configuration that can be put in force while a member runs.
     pub fn take_live(&mut self, new: &Self) {
         KEYS.iter().filter_map(|key| key.take).for_each(|take| take(self, new));
-        self.gateway.chunked_deadline = new.gateway.chunked_deadline;
-        self.gateway.routing.clone_from(&new.gateway.routing);
-        self.stations.clone_from(&new.stations);
+        let (config, new) = (&mut self.config, &new.config);
+        config.gateway.chunked_deadline = new.gateway.chunked_deadline;
+        config.gateway.routing.clone_from(&new.gateway.routing);
+        config.stations.clone_from(&new.stations);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::changed_keys;
 
     #[test]
     fn what_changed_is_told_by_whether_it_can_be_put_in_force() {

@@ -5,7 +5,7 @@
 
 use toml::{Table, Value};
 
-use crate::{keys::KEYS, sections::Config};
+use crate::{keys::KEYS, settings::Settings};
 
 /// The file, below the data directory.
 pub const RESTORED_FILE: &str = "settings.restored.toml";
@@ -43,14 +43,14 @@ pub fn restored_settings(
 }
 
 /// Whether a setting has its default in these settings.
-pub(crate) fn has_default(config: &Config, path: &str) -> bool {
+pub(crate) fn has_default(settings: &Settings, path: &str) -> bool {
     let key = KEYS.iter().find(|key| key.path() == path);
-    key.is_none_or(|key| (key.get)(config) == (key.get)(&Config::default()))
+    key.is_none_or(|key| (key.get)(settings) == (key.get)(&Settings::default()))
 }
 
 /// A default is known as the sample file writes it.
 fn is_default(path: &str, value: &Value) -> bool {
-    KEYS.iter().any(|key| key.path() == path && (key.get)(&Config::default()) == *value)
+    KEYS.iter().any(|key| key.path() == path && (key.get)(&Settings::default()) == *value)
 }
 
 fn extend(all: &mut Table, section: &str, keys: Table) {
@@ -100,7 +100,7 @@ mod tests {
         let config = load(&Sources { file: Some(own), environment: Vec::new(), flags }).unwrap().config;
         let shown = |path: &str| {
             let key = KEYS.iter().find(|key| key.path() == path).unwrap();
-            (key.get)(&config).as_integer().unwrap()
+            (key.get)(&config.clone().into()).as_integer().unwrap()
         };
         assert_eq!(["gateway.burst", "gateway.recent", "gateway.attempts_max"].map(shown), [7, 5, 4]);
         assert_eq!((config.name(), config.stations.len()), ("press".to_owned(), 1));

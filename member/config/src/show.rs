@@ -12,7 +12,7 @@ use super::{
     stations::{TRIGGER, TriggerTable},
     tables::{Table, path},
 };
-use crate::{loaded::LoadedConfig, origin::Origin};
+use crate::{loaded::LoadedConfig, origin::Origin, settings::Settings};
 
 /// The head of every file that is written.
 const HEAD: &str = "\
@@ -36,45 +36,89 @@ pub enum Style {
     Plain,
 }
 
-/// The settings as TOML.
-pub fn show_text(loaded: &LoadedConfig, style: Style) -> String {
-    let mut text = String::new();
-    if style == Style::Comments {
-        text.push_str(HEAD);
-    }
-    let mut section = "";
-    for key in KEYS {
-        if key.section != section {
-            section = key.section;
-            // With comments, every key is followed by an empty line already.
-            let gap = if text.is_empty() || text.ends_with("\n\n") { "" } else { "\n" };
-            // Writing to a String cannot fail.
-            let _ = writeln!(text, "{gap}[{section}]");
+impl Settings {
+    /// The settings as TOML.
+    pub fn to_toml(&self, style: Style) -> String {
+        let mut text = String::new();
+        if style == Style::Comments {
+            text.push_str(HEAD);
         }
-        let path = key.path();
-        let is_unset = SIGNIFICANT_IF_SET.contains(&path.as_str()) && !loaded.origins.contains_key(&path);
-        let line =
-            format!("{}{} = {}", if is_unset { "# " } else { "" }, key.name, key.shown(&loaded.config));
-        match style {
-            Style::Plain => text.push_str(&line),
-            Style::Origins => {
-                let _ = write!(text, "{line:40} # {}", loaded.origin(&path));
+        let mut section = "";
+        for key in KEYS {
+            if key.section != section {
+                section = key.section;
+                // With comments, every key is followed by an empty line already.
+                let gap = if text.is_empty() || text.ends_with("\n\n") { "" } else { "\n" };
+                // Writing to a String cannot fail.
+                let _ = writeln!(text, "{gap}[{section}]");
             }
-            Style::Comments => {
-                for about in key.about.lines() {
-                    let _ = writeln!(text, "# {about}");
+            let path = key.path();
+            let is_unset = SIGNIFICANT_IF_SET.contains(&path.as_str()) && !self.origins.contains_key(&path);
+            let line = format!("{}{} = {}", if is_unset { "# " } else { "" }, key.name, key.shown(self));
+            match style {
+                Style::Plain => text.push_str(&line),
+                Style::Origins => {
+                    let _ = write!(text, "{line:40} # {}", self.origin(&path));
                 }
-                let _ = write!(text, "# Allowed: {}.\n{line}\n", key.allowed);
+                Style::Comments => {
+                    for about in key.about.lines() {
+                        let _ = writeln!(text, "# {about}");
+                    }
+                    let _ = write!(text, "# Allowed: {}.\n{line}\n", key.allowed);
+                }
             }
+            text.push('\n');
         }
-        text.push('\n');
+        write_tables(&mut text, self, style);
+        if style == Style::Comments {
+            text.truncate(text.trim_end().len());
+            text.push('\n');
+        }
+        text
     }
-    write_tables(&mut text, loaded, style);
-    if style == Style::Comments {
-        text.truncate(text.trim_end().len());
-        text.push('\n');
+
+    /// The settings as JSON: section, key, then value and origin.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut sections = serde_json::Map::new();
+        for key in KEYS {
+            let origin = match self.origin(&key.path()) {
+                Origin::Default => serde_json::json!({"kind": "default"}),
+                Origin::File { file, line } => {
+                    serde_json::json!({"kind": "file", "file": file, "line": line})
+                }
+                Origin::Environment { variable } => {
+                    serde_json::json!({"kind": "environment", "variable": variable})
+                }
+                Origin::Flag { flag } => serde_json::json!({"kind": "flag", "flag": flag}),
+            };
+            let value = serde_json::json!({"value": key.shown(self), "origin": origin});
+            let section = sections.entry(key.section).or_insert_with(|| serde_json::json!({}));
+            section[key.name] = value;
+        }
+        let RoutingConfig { upstreams, routes } = &self.config.gateway.routing;
+        let route = |route: &RouteConfig| {
+            let mut json = table_json(route);
+            json[TARGETS] = route.targets.iter().map(table_json).collect();
+            json
+        };
+        let station = |station: &StationConfig| {
+            let mut json = table_json(station);
+            json[TRIGGER] = TriggerTable::values(&station.trigger)
+                .map(|(key, value)| (key, serde_json::json!(value)))
+                .collect();
+            json
+        };
+        let arrays: [(&str, Vec<_>); 4] = [
+            (BrokerConfig::SECTION, self.config.brokers.iter().map(table_json).collect()),
+            (UpstreamConfig::SECTION, upstreams.iter().map(table_json).collect()),
+            (RouteConfig::SECTION, routes.iter().map(route).collect()),
+            (StationConfig::SECTION, self.config.stations.iter().map(station).collect()),
+        ];
+        for (section, tables) in arrays.into_iter().filter(|(_, tables)| !tables.is_empty()) {
+            sections.insert(section.to_owned(), serde_json::Value::Array(tables));
+        }
+        serde_json::Value::Object(sections)
     }
-    text
 }
 
 fn write_tables(text: &mut String, loaded: &LoadedConfig, style: Style) {
@@ -139,53 +183,11 @@ fn write_sample<T: Table>(text: &mut String) {
     }
 }
 
-/// The settings as JSON: section, key, then value and origin.
-pub fn show_json(loaded: &LoadedConfig) -> serde_json::Value {
-    let mut sections = serde_json::Map::new();
-    for key in KEYS {
-        let origin = match loaded.origin(&key.path()) {
-            Origin::Default => serde_json::json!({"kind": "default"}),
-            Origin::File { file, line } => serde_json::json!({"kind": "file", "file": file, "line": line}),
-            Origin::Environment { variable } => {
-                serde_json::json!({"kind": "environment", "variable": variable})
-            }
-            Origin::Flag { flag } => serde_json::json!({"kind": "flag", "flag": flag}),
-        };
-        let value = serde_json::json!({"value": key.shown(&loaded.config), "origin": origin});
-        let section = sections.entry(key.section).or_insert_with(|| serde_json::json!({}));
-        section[key.name] = value;
-    }
-    let RoutingConfig { upstreams, routes } = &loaded.config.gateway.routing;
-    let route = |route: &RouteConfig| {
-        let mut json = table_json(route);
-        json[TARGETS] = route.targets.iter().map(table_json).collect();
-        json
-    };
-    let station = |station: &StationConfig| {
-        let mut json = table_json(station);
-        json[TRIGGER] = TriggerTable::values(&station.trigger)
-            .map(|(key, value)| (key, serde_json::json!(value)))
-            .collect();
-        json
-    };
-    let arrays: [(&str, Vec<_>); 4] = [
-        (BrokerConfig::SECTION, loaded.config.brokers.iter().map(table_json).collect()),
-        (UpstreamConfig::SECTION, upstreams.iter().map(table_json).collect()),
-        (RouteConfig::SECTION, routes.iter().map(route).collect()),
-        (StationConfig::SECTION, loaded.config.stations.iter().map(station).collect()),
-    ];
-    for (section, tables) in arrays.into_iter().filter(|(_, tables)| !tables.is_empty()) {
-        sections.insert(section.to_owned(), serde_json::Value::Array(tables));
-    }
-    serde_json::Value::Object(sections)
-}
-
 fn table_json<T: Table>(table: &T) -> serde_json::Value {
     T::KEYS.iter().map(|key| (key.name, serde_json::json!((key.get)(table)))).collect()
 }
 
 /// The sample file: every key with its default and what it means.
 pub fn sample() -> String {
-    let origins = std::collections::BTreeMap::new();
-    show_text(&LoadedConfig { origins, ..LoadedConfig::default() }, Style::Comments)
+    Settings::default().to_toml(Style::Comments)
 }

@@ -15,6 +15,7 @@
 
 pub mod authority;
 pub mod cluster;
+mod compat;
 pub mod cordon;
 pub mod data_dir;
 pub mod error;

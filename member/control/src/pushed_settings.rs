@@ -15,7 +15,7 @@ use std::{
 
 use lineside_disk::FileWorker;
 use lineside_member_config::{
-    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, changed_keys,
+    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, Settings,
 };
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{
@@ -184,12 +184,13 @@ impl SettingsRpc {
 }
 
 /// What these settings would change here, or why they cannot be used.
-fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &str) -> SettingsResult {
+fn compare(source: &ConfigSource, started: &Settings, has_gateway: bool, text: &str) -> SettingsResult {
     let wrong = |invalid: InvalidConfig| SettingsResult {
         mistakes: invalid.mistakes.iter().map(|one| format!("{}: {}", one.what(), one.why())).collect(),
         ..SettingsResult::default()
     };
-    let new = match source.load_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new)) {
+    let new = match source.settings_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new))
+    {
         Ok(new) => new,
         Err(invalid) => return wrong(invalid),
     };
@@ -207,22 +208,22 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
             own.iter().map(|key| format!("{key} is specific to each machine: remove it")).collect();
         return SettingsResult { mistakes, ..SettingsResult::default() };
     }
-    let (present, stored) = source
-        .load()
-        .map_or_else(|_| (started.clone(), Vec::new()), |loaded| (loaded.config, loaded.pushed_files));
-    let mut mistakes = new.check_pushed_files(&stored, has_gateway);
+    let loaded = source.settings();
+    let (present, stored) =
+        loaded.as_ref().map_or((started, &[][..]), |loaded| (loaded, &loaded.pushed_files));
+    let mut mistakes = new.check_pushed_files(stored, has_gateway);
     if has_gateway {
         // Only of upstreams that change: a file that was lost later must not block every other push.
-        mistakes.extend(new.missing_upstream_files(&present.gateway.routing.upstreams));
+        mistakes.extend(new.missing_upstream_files(&present.config.gateway.routing.upstreams));
     }
     if !mistakes.is_empty() {
         return wrong(InvalidConfig { mistakes });
     }
     let mut changed = ChangedKeys {
-        live: changed_keys(&present, &new.config).live,
-        later: changed_keys(started, &new.config).later,
+        live: ChangedKeys::between(present, &new).live,
+        later: ChangedKeys::between(started, &new).later,
     };
-    let brokers = BrokerChange::between(started, &new.config);
+    let brokers = BrokerChange::between(&started.config, &new.config);
     if !has_gateway {
         changed.drop_gateway_keys();
     } else if brokers.is_empty() {
@@ -251,7 +252,7 @@ mod tests {
     fn a_push_says_what_it_changes_at_once_and_what_with_a_restart() {
         let home = tempfile::tempdir().expect("a directory");
         let source = source(home.path());
-        let started = source.load().expect("good").config;
+        let started = source.settings().expect("good");
         let text = "[gateway]\nburst = 9\nshards = 2\n[log]\nlevel = \"debug\"\n";
         let result = compare(&source, &started, true, text);
         assert_eq!(
@@ -273,7 +274,7 @@ mod tests {
         let folder = |name: &str| {
             format!("[[brokers]]\nname = \"{name}\"\nkind = \"folder\"\nurl = \"/{name}\"\nmodel = \"add\"\n")
         };
-        let started = source.load_with(folder("old").as_bytes()).expect("good").config;
+        let started = source.settings_with(folder("old").as_bytes()).expect("good");
         let later = compare(&source, &started, true, &folder("new")).later;
         assert_eq!(later, ["brokers", "stops old", "starts new"]);
         assert_eq!(BrokerChange::parse(&later[1]), Some(BrokerChange::Stops("old".to_owned())));
@@ -284,7 +285,7 @@ mod tests {
     fn pushed_routes_need_their_upstream_and_its_key_on_gateways_only() {
         let home = tempfile::tempdir().expect("a directory");
         let source = source(home.path());
-        let started = source.load().expect("good").config;
+        let started = source.settings().expect("good");
         let route = "routes = [{ model = 'add', targets = [{ upstream = 'hq', when = ['full'] }] }]\n";
         let both = format!(
             "{route}upstreams = [{{ name = 'hq', urls = 'http://hq.test', protocol = 'oip', key_file = 'hq.key' }}]"
@@ -304,7 +305,7 @@ mod tests {
     fn a_push_names_only_allowed_files_and_stored_settings_keep_theirs() {
         let home = tempfile::tempdir().expect("a directory");
         let source = source(home.path());
-        let started = source.load().expect("good").config;
+        let started = source.settings().expect("good");
         let outside = home.path().join("other/password");
         for directory in ["other", "secrets"] {
             std::fs::create_dir(home.path().join(directory)).expect("writable");
@@ -358,7 +359,7 @@ mod tests {
     fn what_is_wrong_or_each_machines_own_is_refused() {
         let home = tempfile::tempdir().expect("a directory");
         let source = source(home.path());
-        let started = source.load().expect("good").config;
+        let started = source.settings().expect("good");
         for (text, why) in [
             ("[gateway]\nburst = \"many\"\n", "burst"),
             ("[member]\nname = \"press\"\n", "specific to each machine"),

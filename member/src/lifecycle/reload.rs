@@ -9,12 +9,14 @@ use lineside_member_serving::gateway::{routing_policy::RoutingPolicy, settings};
 use tokio::sync::watch;
 
 use super::{running_member::RunningMember, systemd_notify::SystemdNotifier};
-use crate::config::{ChangedKeys, Config, ConfigSource, LoadedConfig, changed_keys};
+use crate::config::{ChangedKeys, Config, ConfigSource, Settings};
 
 /// What of a member follows its settings.
 pub(crate) struct Reloader {
     pub(crate) config_source: ConfigSource,
-    /// The settings in force. Rings at every reading: what they name may be another file under the same name.
+    /// The settings of the start, with each live change since.
+    pub(crate) in_force: Settings,
+    /// Their [`Config`]. Rings at every reading: what they name may be another file under the same name.
     pub(crate) settings: watch::Sender<Arc<Config>>,
     /// The gateway, where there is one, and whether models run beside it.
     pub(crate) gateway: Option<(Arc<Services>, bool)>,
@@ -28,7 +30,7 @@ pub(crate) struct Reloader {
 
 impl Reloader {
     /// Runs until it is aborted, or nobody can ask any more.
-    pub(crate) async fn run(self, mut orders: watch::Receiver<u64>) -> &'static str {
+    pub(crate) async fn run(mut self, mut orders: watch::Receiver<u64>) -> &'static str {
         let files = FileWorker::default();
         while orders.changed().await.is_ok() {
             self.systemd.reloading();
@@ -36,11 +38,11 @@ impl Reloader {
             let has_gateway = self.gateway.is_some();
             let loaded = files.run(move || {
                 let checked =
-                    config_source.load().and_then(|loaded| loaded.check(has_gateway).map(|()| loaded));
+                    config_source.settings().and_then(|loaded| loaded.check(has_gateway).map(|()| loaded));
                 Ok(checked)
             });
             match loaded.await {
-                Ok(Ok(loaded)) => self.put_in_force(loaded),
+                Ok(Ok(loaded)) => self.put_in_force(&loaded),
                 Ok(Err(invalid)) => {
                     for mistake in &invalid.mistakes {
                         tracing::error!(
@@ -58,16 +60,15 @@ impl Reloader {
         "the reload listener"
     }
 
-    fn put_in_force(&self, loaded: LoadedConfig) {
+    fn put_in_force(&mut self, new: &Settings) {
         let present = Arc::clone(&self.settings.borrow());
-        let new = loaded.config;
-        let mut changed = changed_keys(&present, &new);
+        let mut changed = ChangedKeys::between(&self.in_force, new);
         if self.gateway.is_none() {
             changed.drop_gateway_keys();
         }
         let ChangedKeys { live, later } = changed;
-        let mut next = Config::clone(&present);
-        next.take_live(&new);
+        self.in_force.take_live(new);
+        let next = self.in_force.config.clone();
         if let Some((services, with_models)) = &self.gateway {
             services.shared.reload(settings::gateway_config(&next, *with_models));
             if let Some(jobs) = services.jobs() {
@@ -128,14 +129,15 @@ mod tests {
             let file = home.path().join("line.toml");
             fs::write(&file, text).expect("writable");
             let config_source = ConfigSource { file: Some(file.clone()), flags: Vec::new() };
-            let config = config_source.load().expect("good settings").config;
-            let (settings, seen) = watch::channel(Arc::new(config));
+            let in_force = config_source.settings().expect("good settings");
+            let (settings, seen) = watch::channel(Arc::new(in_force.config.clone()));
             let (orders, ordered) = watch::channel(0);
             let mut tasks = JoinSet::new();
             let policy = RoutingPolicy::new(&settings.borrow().gateway);
             let systemd = Arc::default();
             tasks.spawn(
-                Reloader { config_source, settings, gateway: None, policy, systemd, log: None }.run(ordered),
+                Reloader { config_source, in_force, settings, gateway: None, policy, systemd, log: None }
+                    .run(ordered),
             );
             Self { _home: home, file, settings: seen, orders, _tasks: tasks }
         }

@@ -18,7 +18,7 @@ use lineside_wire::{
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    config::{Config, ConfigSource},
+    config::{Config, ConfigSource, Settings},
     lifecycle::bootstrap::{Bootstrap, IdentityOrigin},
 };
 
@@ -39,8 +39,8 @@ pub(crate) struct Prefetched {
     pub(crate) store: SettingsStore,
     /// The member's credentials, which the store shares.
     pub(crate) credentials: Credentials,
-    /// The configuration to start with. Only `gateway.keys` may have changed: the relay applies the rest.
-    pub(crate) config: Config,
+    /// The settings to start with. Only `gateway.keys` may have changed: the relay applies the rest.
+    pub(crate) settings: Settings,
 }
 
 /// Opens the store, and asks other members for their revisions if this is a gateway that would answer without a key.
@@ -48,22 +48,23 @@ pub(crate) struct Prefetched {
 /// # Errors
 /// Keys have to be required, and that cannot be stored.
 pub(crate) async fn prefetch(
-    config: &Config,
+    settings: &Settings,
     roles: Roles,
     source: &ConfigSource,
     bootstrap: &Bootstrap,
 ) -> Result<Prefetched, MemberError> {
     let credentials = Credentials::new(Arc::clone(&bootstrap.identity), bootstrap.clock.clone());
     let mut store =
-        SettingsStore::open(source.clone(), config, roles.gateway, credentials.clone(), Instant::now());
+        SettingsStore::load(source.clone(), settings, roles.gateway, credentials.clone(), Instant::now());
     if bootstrap.origin == IdentityOrigin::Created {
         store.set_founder();
     }
-    let mut config = config.clone();
+    let mut settings = settings.clone();
+    let config = &mut settings.config;
     let is_joining = store.state().joining;
     let is_open = config.gateway.keys == Config::default().gateway.keys;
     if !roles.gateway || !is_open && !is_joining {
-        return Ok(Prefetched { store, credentials, config });
+        return Ok(Prefetched { store, credentials, settings });
     }
     let peers = bootstrap.seeds.iter().chain(store.peers()).chain(&config.member.seeds);
     let peers: Vec<_> = peers.copied().take(PEERS_MAX).collect();
@@ -86,7 +87,7 @@ pub(crate) async fn prefetch(
         )?;
         config.gateway.keys = loaded.config.gateway.keys;
     }
-    Ok(Prefetched { store, credentials, config })
+    Ok(Prefetched { store, credentials, settings })
 }
 
 /// The revisions of each member that was asked.

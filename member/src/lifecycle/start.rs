@@ -57,22 +57,23 @@ use super::{
     settings_prefetch::{Prefetched, prefetch},
     started::Started,
 };
-use crate::config::Config;
+use crate::config::{Config, Settings};
 
 /// Starts a member. Must run on the network's runtime. May wait for another member, to join. `reloads` rings when the
 /// settings are to be read again.
 pub(crate) async fn start(
-    config: &Config,
+    settings: &Settings,
     roles: Roles,
     options: &RunOptions,
     reloads: watch::Receiver<u64>,
 ) -> Result<RunningMember, MemberError> {
+    let config = &settings.config;
     let data_dir = data_dir::lock(&config.data_dir())?;
     let was_used = data_dir::state_directory(config).exists();
     port_check::check(config, roles)?;
     let library = roles.node.then(|| runtime::find(config.node.onnxruntime.as_deref())).transpose()?;
     let bootstrap = bootstrap::bootstrap(config, roles, options).await?;
-    let prefetched = Box::pin(prefetch(config, roles, &options.config_source, &bootstrap)).await?;
+    let prefetched = Box::pin(prefetch(settings, roles, &options.config_source, &bootstrap)).await?;
     let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
     started.log(config, was_used);
     if let Some(greet) = &options.on_started {
@@ -103,7 +104,7 @@ fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
 ///
 /// Not async: what comes in on a socket is looked at when this has returned, so no peer is served half-made.
 fn assemble(
-    Prefetched { store, credentials, config }: Prefetched,
+    Prefetched { store, credentials, settings }: Prefetched,
     roles: Roles,
     options: &RunOptions,
     reloads: watch::Receiver<u64>,
@@ -111,7 +112,7 @@ fn assemble(
     library: Option<RuntimeLibrary>,
     bootstrap: Bootstrap,
 ) -> Result<(RunningMember, Started), MemberError> {
-    let config = &config;
+    let config = &settings.config;
     // Before anything is written that a first start leaves behind.
     let shares = roles.node && models::shares(config);
     let token = bootstrap.first_token();
@@ -172,7 +173,7 @@ fn assemble(
     running.run_stations();
     running.report(sharing);
     running.follow_addresses(own, bound, addresses.clone());
-    let reloader = base.into_reloader(&running);
+    let reloader = base.into_reloader(&running, settings.clone());
     running.take_orders(config, orders, reloader, reloads);
     running.follow_settings(pushed);
     running.schedule_backups(options.config_source.clone());
@@ -321,8 +322,9 @@ impl Base<'_> {
         running.gateway = parts.serve(gateway, &running.closing);
     }
 
-    fn into_reloader(self, running: &RunningMember) -> Reloader {
+    fn into_reloader(self, running: &RunningMember, in_force: Settings) -> Reloader {
         Reloader {
+            in_force,
             config_source: self.options.config_source.clone(),
             gateway: running.services.clone().map(|services| (services, self.roles.node)),
             policy: self.policy,

@@ -162,9 +162,13 @@ impl CaHandle {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(ca: LocalCa, credentials: &Credentials, config: &Config) -> Result<Self, MemberError> {
+    pub fn start(
+        ca: impl Into<LocalCa>,
+        credentials: &Credentials,
+        config: &Config,
+    ) -> Result<Self, MemberError> {
         let node = credentials.identity().node();
-        let opened = Self::open(ca, node, credentials.clock().clone(), config);
+        let opened = Self::open(ca.into(), node, credentials.clock().clone(), config);
         opened.or_fail(
             FailureKind::Failed,
             "cannot start",

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration
 use lineside_certs::{Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest};
 use lineside_disk as disk;
 use lineside_member_config::{
-    Config, ConfigSource, Origin, PushedSettings, changed_keys, load_file,
+    ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings,
     merge::entries,
     revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
 };
@@ -112,7 +112,7 @@ pub struct SettingsStore {
     source: ConfigSource,
     pushed: PushedSettings,
     /// The settings that the process started with: those that need a restart are still in force.
-    started: Config,
+    started: Settings,
     labels: BTreeMap<String, String>,
     has_gateway: bool,
     credentials: Credentials,
@@ -134,9 +134,9 @@ pub fn mark_joining(data_dir: &Path, peers: Vec<SocketAddr>) -> io::Result<()> {
 }
 
 impl SettingsStore {
-    pub fn open(
+    pub fn load(
         source: ConfigSource,
-        started: &Config,
+        started: &Settings,
         has_gateway: bool,
         credentials: Credentials,
         now: Instant,
@@ -150,7 +150,7 @@ impl SettingsStore {
             source,
             pushed,
             started: started.clone(),
-            labels: started.member.labels_by_name(),
+            labels: started.config.member.labels_by_name(),
             has_gateway,
             credentials,
             saved: record.clone(),
@@ -425,11 +425,12 @@ impl SettingsStore {
         if pushed.is_empty() {
             return Vec::new();
         }
-        let (Ok(alone), Ok(all)) = (load_file(&self.pushed.file(), current.as_bytes()), self.source.load())
+        let (Ok(alone), Ok(all)) =
+            (Settings::load_file(&self.pushed.file(), current.as_bytes()), self.source.settings())
         else {
             return Vec::new();
         };
-        let changed = changed_keys(&alone.config, &all.config);
+        let changed = ChangedKeys::between(&alone, &all);
         let keys = changed.live.iter().chain(&changed.later).filter(|key| pushed.contains_key(*key));
         keys.filter(|key| matches!(all.origin(key), Origin::Environment { .. } | Origin::Flag { .. }))
             .map(|key| diagnostics::overridden(key, all.origin(key)))
@@ -454,7 +455,8 @@ impl SettingsStore {
         if outdated.is_empty() {
             return;
         }
-        let Some(authority) = ca_key::open(&self.started, &identity).ok().and_then(|ca| ca.authority) else {
+        let Some(authority) = ca_key::open(&self.started.config, &identity).ok().and_then(|ca| ca.authority)
+        else {
             return;
         };
         let issued =
