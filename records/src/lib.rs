@@ -10,7 +10,9 @@
 //! This crate knows no gateway, no station and no other member.
 
 mod buffer;
+mod compat;
 mod database;
+mod details;
 mod error;
 mod health;
 mod id;
@@ -31,12 +33,14 @@ pub use lineside_wire::{
     summary::{Label, Prediction},
 };
 
+pub use compat::Page;
 pub use database::OpenError;
+pub use details::{Details, InspectionRecord};
 pub use error::StoreError;
 pub use health::Health;
 pub use id::{InvalidRecordId, RecordId};
 pub use record::{Correction, Durations, Failure, ImageInfo, Member, NewRecord, NoImage, Record};
-pub use search::{Filter, PAGE_RECORDS_MAX, Page, Search, in_scope};
+pub use search::{Filter, PAGE_RECORDS_MAX, RecordPage, Search, in_scope};
 pub use series::{BUCKETS_MAX, Bucket, Series, SeriesQuery};
 pub use settings::{BYTES_MIN, DAYS_MAX, InvalidSettings, Settings};
 pub use store::Store;

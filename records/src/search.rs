@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use lineside_wire::matches_pattern;
 
-use crate::{Record, RecordId, StoreError, Verdict};
+use crate::{InspectionRecord, RecordId, StoreError, Verdict};
 
 /// Most records in a page.
 pub const PAGE_RECORDS_MAX: usize = 1000;
@@ -26,7 +26,7 @@ pub struct Filter {
     pub station: Option<String>,
     /// With one of these verdicts, whatever a correction says. Empty: with any.
     pub verdicts: Vec<Verdict>,
-    /// With this among its [`Record::labels`]. If no record has it, in another case of its ASCII letters.
+    /// With this among its [`labels`](crate::Record::labels). If no record has it, in another case of its ASCII letters.
     pub label: Option<String>,
     /// With this part number.
     pub part: Option<String>,
@@ -67,7 +67,7 @@ pub fn in_scope(scope: Option<&[String]>, model: &str) -> bool {
 pub struct Search {
     /// Which records.
     pub filter: Filter,
-    /// The previous page's [`Page::next`]. It may be the id of another member's record.
+    /// The previous page's [`RecordPage::next`]. It may be the id of another member's record.
     pub cursor: Option<RecordId>,
     /// Most records, from 1 to [`PAGE_RECORDS_MAX`].
     pub limit: usize,
@@ -88,15 +88,17 @@ impl Search {
 }
 
 /// Records, newest first. Large records end a page before its limit.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Page {
-    /// The records.
-    pub records: Vec<Record>,
-    /// The cursor for the next page, if there are more.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+#[non_exhaustive]
+pub struct RecordPage {
+    /// The newest first.
+    pub records: Vec<InspectionRecord>,
+    /// The cursor for the next page; `None` at the end.
+    #[schemars(with = "Option<String>")]
     pub next: Option<RecordId>,
 }
 
-impl Page {
+impl RecordPage {
     /// Merges the members' pages for one [`Search`].
     #[must_use]
     pub fn merge(pages: impl IntoIterator<Item = Self>, limit: usize) -> Self {

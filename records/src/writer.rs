@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::debug;
 
 use crate::{
-    Correction, ImageInfo, NoImage, Record, RecordId, StoreError,
+    Correction, ImageInfo, InspectionRecord, NoImage, RecordId, StoreError,
     database::{Database, DatabaseError, Row, Usage},
     health::{Severity, lock},
     images::Unsynced,
@@ -41,7 +41,7 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 /// What the writer does besides writing the queue.
 pub(crate) enum Command {
     /// Sets or withdraws a correction.
-    Correct(RecordId, Option<Correction>, oneshot::Sender<Result<Record, StoreError>>),
+    Correct(RecordId, Option<Correction>, oneshot::Sender<Result<InspectionRecord, StoreError>>),
     /// Responds when the queue is written.
     Flush(oneshot::Sender<()>),
     /// Writes the queue, closes the database, responds and ends.
@@ -195,7 +195,11 @@ impl Writer {
         }
     }
 
-    fn correct(&mut self, id: &RecordId, correction: Option<Correction>) -> Result<Record, StoreError> {
+    fn correct(
+        &mut self,
+        id: &RecordId,
+        correction: Option<Correction>,
+    ) -> Result<InspectionRecord, StoreError> {
         let image = correction.as_ref().and_then(|_| self.store_buffered_image(id));
         let corrected = self.database.correct(id, correction, image, &self.shared.member);
         self.refresh();

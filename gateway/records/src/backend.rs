@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::worker_pool;
-use lineside_records::{Bucket, Correction, Record, RecordId, Search, SeriesQuery};
+use lineside_records::{Bucket, Correction, RecordId, RecordPage, Search, SeriesQuery};
 use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
 use schemars::JsonSchema;
@@ -23,31 +23,38 @@ pub trait RecordBackend: Send + Sync {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Request {
-    /// Gives [`Found`] as JSON.
+    /// Gives [`SearchResult`] as JSON.
     Search(Box<Search>),
     /// Gives [`Counted`] as JSON.
     Series(SeriesQuery),
-    /// Gives a [`Record`] as JSON.
+    /// Gives a record as JSON.
     Get(RecordId),
     /// Gives the image's bytes.
     Image(RecordId),
-    /// Sets or withdraws a correction, and gives the [`Record`] as JSON.
+    /// Sets or withdraws a correction, and gives the record as JSON.
     Correct(RecordId, Option<Correction>),
 }
 
 /// A page of a search.
-#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[derive(Debug, Deserialize, Serialize, JsonSchema)]
 #[schemars(rename = "Records")]
-pub struct Found {
-    /// The newest first.
-    pub records: Vec<Record>,
-    /// The cursor for the next page; `None` at the end.
-    #[schemars(with = "Option<String>")]
-    pub next: Option<RecordId>,
+#[non_exhaustive]
+pub struct SearchResult {
+    /// The records, and the cursor.
+    #[serde(flatten)]
+    pub page: RecordPage,
     /// The names of the members whose records are missing.
     pub unreachable: Vec<String>,
     /// Whether any member that responded records something.
     pub recording: bool,
+}
+
+impl SearchResult {
+    /// A result that lacks no member's records.
+    #[must_use]
+    pub const fn new(page: RecordPage, recording: bool) -> Self {
+        Self { page, unreachable: Vec::new(), recording }
+    }
 }
 
 /// Counts of verdicts over time.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use lineside_certs::roles;
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
-use lineside_records::{Correction, Record, RecordId, Search};
+use lineside_records::{Correction, InspectionRecord, RecordId, Search};
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
 
-use crate::backend::{Found, Request, decode};
+use crate::backend::{Request, SearchResult, decode};
 
 /// Longest wait for a gateway, which itself waits a few seconds for the other members.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,12 +40,12 @@ impl RecordsClient {
     }
 
     /// Returns a page of records.
-    pub async fn search(&self, search: Search) -> Result<Found, Fault> {
+    pub async fn page(&self, search: Search) -> Result<SearchResult, Fault> {
         decode(self.call_in_time(Request::Search(Box::new(search))).await?).await
     }
 
     /// Returns one record.
-    pub async fn get(&self, id: &RecordId) -> Result<Record, Fault> {
+    pub async fn record(&self, id: &RecordId) -> Result<InspectionRecord, Fault> {
         decode(self.call_in_time(Request::Get(id.clone())).await?).await
     }
 
@@ -55,7 +55,11 @@ impl RecordsClient {
     }
 
     /// Sets a record's correction, or withdraws it.
-    pub async fn correct(&self, id: &RecordId, correction: Option<Correction>) -> Result<Record, Fault> {
+    pub async fn set_correction(
+        &self,
+        id: &RecordId,
+        correction: Option<Correction>,
+    ) -> Result<InspectionRecord, Fault> {
         decode(self.call_in_time(Request::Correct(id.clone(), correction)).await?).await
     }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{
     RecordService,
-    backend::{Found, decode},
+    backend::{SearchResult, decode},
     params::{SearchParams, read},
 };
 
@@ -76,7 +76,7 @@ impl Download {
     async fn next_page(&mut self, may_miss: bool) -> Result<Option<String>, Fault> {
         let Some(search) = self.search.take() else { return Ok(None) };
         let deadline = self.service.shared().deadline(Instant::now(), None);
-        let found: Found = decode(self.service.search(search.clone(), deadline).await?).await?;
+        let found: SearchResult = decode(self.service.search(search.clone(), deadline).await?).await?;
         if may_miss {
             self.missing = found.unreachable;
         } else if found.unreachable.iter().any(|name| !self.missing.contains(name)) {
@@ -84,7 +84,7 @@ impl Download {
             let text = format!("the records of {names} cannot be read now: try again, or add partial=true");
             return Err(Fault::new(FaultCode::Unreachable, text));
         }
-        self.search = found.next.map(|cursor| Search { cursor: Some(cursor), ..search });
-        Ok(Some(found.records.iter().map(|record| csv::row(record, self.separator)).collect()))
+        self.search = found.page.next.map(|cursor| Search { cursor: Some(cursor), ..search });
+        Ok(Some(found.page.records.iter().map(|record| csv::row(record, self.separator)).collect()))
     }
 }

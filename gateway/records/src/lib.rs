@@ -10,13 +10,15 @@
 
 mod backend;
 mod client;
+mod compat;
 mod download;
 mod params;
 mod routes;
 mod service;
 
-pub use backend::{Counted, Found, RecordBackend, Request, unknown_record};
+pub use backend::{Counted, RecordBackend, Request, SearchResult, unknown_record};
 pub use client::RecordsClient;
+pub use compat::Found;
 pub use lineside_records::Record;
 pub use params::{Call, CorrectParams, GetParams, SearchParams, SeriesParams};
 pub use routes::{answer, rejection};

@@ -11,7 +11,9 @@ use std::{
 use rusqlite::{Connection, OptionalExtension as _, params};
 
 use super::{DatabaseError, OpenError, Row, connect_to_read, signed, unsigned};
-use crate::{Filter, Member, Page, Record, RecordId, Search, Series, SeriesQuery, Verdict, in_scope};
+use crate::{
+    Filter, InspectionRecord, Member, RecordId, RecordPage, Search, Series, SeriesQuery, Verdict, in_scope,
+};
 
 /// A page ends once its rows have this size, so that it fits a message between members.
 const PAGE_BYTES_MAX: usize = 2 << 20;
@@ -45,14 +47,14 @@ impl Reader {
         Ok(Self { db: connect_to_read(directory).map_err(|error| OpenError::of(directory, &error))?, member })
     }
 
-    pub(crate) fn get(&self, id: &RecordId) -> Result<Option<Record>, DatabaseError> {
+    pub(crate) fn get(&self, id: &RecordId) -> Result<Option<InspectionRecord>, DatabaseError> {
         Ok(Row::load(&self.db, id)?.map(|(row, _)| row.into_record(&self.member)).transpose()?)
     }
 
-    pub(crate) fn search(&self, search: &Search) -> Result<Page, DatabaseError> {
+    pub(crate) fn search(&self, search: &Search) -> Result<RecordPage, DatabaseError> {
         // One snapshot: a correction moves a record to other facets.
         let _snapshot = self.db.unchecked_transaction()?;
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let (mut page, mut bytes) = (RecordPage::default(), 0);
         for (time_ms, sequence) in self.newest(search, search.limit + 1)? {
             if page.records.len() == search.limit || bytes >= PAGE_BYTES_MAX {
                 page.next = page.records.last().map(|record| record.id.clone());
@@ -108,7 +110,7 @@ impl Reader {
     fn end(&self, search: &Search) -> Position {
         let until = (search.filter.until_ms.unwrap_or(u64::MAX), 0);
         let Some(cursor) = &search.cursor else { return until };
-        // Two members can have the same position. Their ids decide, as they do in `Page::merge`.
+        // Two members can have the same position. Their ids decide, as they do in `RecordPage::merge`.
         until.min((cursor.time_ms, cursor.sequence + u64::from(self.member.id < cursor.member)))
     }
 

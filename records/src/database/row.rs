@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{signed, unsigned};
 use crate::{
-    Correction, Durations, Failure, ImageInfo, Label, Member, NoImage, Record, RecordId, Verdict, prediction,
-    queue::Entry,
+    Correction, Details, Durations, Failure, ImageInfo, InspectionRecord, Label, Member, NoImage, Record,
+    RecordId, Verdict, prediction, queue::Entry,
 };
 
 #[derive(Debug)]
@@ -53,11 +53,13 @@ pub(crate) struct Body {
     pub(crate) no_image: Option<NoImage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) correction: Option<Correction>,
+    #[serde(default, skip_serializing_if = "Details::is_default")]
+    details: Details,
 }
 
 impl Row {
     pub(crate) fn new(sequence: u64, entry: Entry) -> Self {
-        let Entry { record, no_image } = entry;
+        let Entry { record, details, no_image } = entry;
         let (json, summary) = record.prediction.map(|found| (found.json, found.summary)).unzip();
         let summary = summary.unwrap_or_default();
         let prediction = json.as_deref().and_then(prediction::kept).map(str::to_owned);
@@ -81,6 +83,7 @@ impl Row {
             image: record.image.as_deref().map(ImageInfo::of),
             no_image,
             correction: None,
+            details,
         };
         Self { sequence, time_ms: record.time_ms, body, prediction }
     }
@@ -97,9 +100,9 @@ impl Row {
         db.prepare_cached(sql)?.query_row((signed(sequence), signed(time_ms)), read).optional()
     }
 
-    pub(super) fn into_record(self, member: &Member) -> rusqlite::Result<Record> {
+    pub(super) fn into_record(self, member: &Member) -> rusqlite::Result<InspectionRecord> {
         let Self { sequence, time_ms, body, prediction } = self;
-        Ok(Record {
+        let base = Record {
             id: RecordId { time_ms, sequence, member: member.id.clone() },
             time_ms,
             member: member.name.clone(),
@@ -123,7 +126,8 @@ impl Row {
             image_buffered: false,
             no_image: body.no_image,
             correction: body.correction,
-        })
+        };
+        Ok(InspectionRecord { base, details: body.details })
     }
 }
 

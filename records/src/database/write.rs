@@ -6,7 +6,7 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 use super::{Body, DatabaseError, OpenError, Row, connect, row::to_json, signed, unsigned};
 use crate::{
-    Correction, ImageInfo, Member, Record, RecordId, images::size_on_disk, retention::Reading,
+    Correction, ImageInfo, InspectionRecord, Member, RecordId, images::size_on_disk, retention::Reading,
     series::SPANS_MS,
 };
 
@@ -106,7 +106,11 @@ impl Database {
     }
 
     /// `None` if there is no such record.
-    pub(crate) fn get(&self, id: &RecordId, member: &Member) -> Result<Option<Record>, DatabaseError> {
+    pub(crate) fn get(
+        &self,
+        id: &RecordId,
+        member: &Member,
+    ) -> Result<Option<InspectionRecord>, DatabaseError> {
         Ok(Row::load(&self.db, id)?.map(|(row, _)| row.into_record(member)).transpose()?)
     }
 
@@ -117,7 +121,7 @@ impl Database {
         correction: Option<Correction>,
         image: Option<ImageInfo>,
         member: &Member,
-    ) -> Result<Option<Record>, DatabaseError> {
+    ) -> Result<Option<InspectionRecord>, DatabaseError> {
         let transaction = self.db.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let Some((mut row, _)) = Row::load(&transaction, id)? else { return Ok(None) };
         row.body.correction = correction;

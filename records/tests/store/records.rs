@@ -3,7 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use lineside_records::{
-    Durations, Failure, Filter, NewRecord, NoImage, Prediction, Search, Settings, Store, StoreError, Verdict,
+    Durations, Failure, Filter, InspectionRecord, NewRecord, NoImage, Prediction, Search, Settings, Store,
+    StoreError, Verdict,
 };
 use lineside_testing::eventually;
 use serde_json::json;
@@ -177,4 +178,20 @@ async fn unusable_database_is_rejected_by_name_and_left_alone() {
         assert!(fs::read(&file).unwrap() == before);
         assert_eq!(files(&directory.path().join("images")).len(), 1);
     }
+}
+
+#[tokio::test]
+async fn details_survive_a_restart_a_correction_and_forwarding() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), &Settings::default());
+    store.submit_with(bad_part(1, 0), serde_json::from_value(json!({"of_a_later_release": [7]})).unwrap());
+    store.close().await;
+
+    let store = open(directory.path(), &Settings::default());
+    let id = all(&store).await.remove(0).id;
+    let mut expected = json!(store.correct(&id, Some(correction(Verdict::Ok))).await.unwrap());
+    expected["of_a_later_release"] = json!([7]);
+    let record = store.record(&id).await.unwrap();
+    assert_eq!(json!(record), expected);
+    assert_eq!(serde_json::from_str::<InspectionRecord>(&expected.to_string()).unwrap(), record);
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs::File, io::Write as _, path::PathBuf};
 
 use clap::Args;
-use lineside_records::{NoImage, Record, RecordId};
+use lineside_records::{InspectionRecord, NoImage, Record, RecordId};
 use lineside_records_export::csv::timestamp;
 use serde_json::Value;
 
@@ -51,7 +51,7 @@ impl ShowArgs {
     }
 }
 
-pub(super) fn table(records: &[Record]) -> Table {
+pub(super) fn table(records: &[InspectionRecord]) -> Table {
     let head = [
         "TIME",
         "STATION",
@@ -68,7 +68,7 @@ pub(super) fn table(records: &[Record]) -> Table {
     let mut table = Table::new(head).right([6]);
     // Only a station that has switched has records of two members.
     let mut members = BTreeMap::new();
-    let has_switched = records.iter().any(|Record { station, member, .. }| {
+    let has_switched = records.iter().map(|record| &record.base).any(|Record { station, member, .. }| {
         station.is_some() && *members.entry(station).or_insert(member) != member
     });
     if !has_switched {

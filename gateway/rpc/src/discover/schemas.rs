@@ -24,7 +24,7 @@ pub(super) fn all() -> Value {
     derived.subschema_for::<report::CheckResult>();
     derived.subschema_for::<report::UpstreamReport>();
     derived.subschema_for::<records::Counted>();
-    derived.subschema_for::<records::Found>();
+    derived.subschema_for::<records::SearchResult>();
     let mut all = derived.take_definitions(true);
     super::released::complete(&mut all);
     for topic in [

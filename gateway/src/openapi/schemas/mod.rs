@@ -69,7 +69,7 @@ pub(super) fn schemas() -> Map<String, Value> {
     given.subschema_for::<rest::LogSettings>();
     given.subschema_for::<Session>();
     given.subschema_for::<PushedModel>();
-    given.subschema_for::<records::Found>();
+    given.subschema_for::<records::SearchResult>();
     given.subschema_for::<records::Counted>();
     let mut all = taken.take_definitions(true);
     all.extend(given.take_definitions(true));

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_certs::roles;
 use lineside_gateway::{
-    records::{Counted, Found, RecordBackend, RecordsClient, Request, unknown_record},
+    records::{Counted, RecordBackend, RecordsClient, Request, SearchResult, unknown_record},
     worker_pool,
 };
 use lineside_member_control::cluster::state::ClusterState;
 use lineside_mesh::{Destination, Incoming, Mesh, Served};
-use lineside_records::{Page, RecordId, Series, Store, StoreError};
+use lineside_records::{RecordId, RecordPage, Series, Store, StoreError};
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part};
 use prometheus_client::registry::Registry;
 use serde::Serialize;
@@ -180,12 +180,13 @@ fn split<T: serde::de::DeserializeOwned>(responses: Responses) -> (Vec<T>, Vec<S
     (values, unreachable)
 }
 
-fn merge_pages(responses: Responses, limit: usize) -> Found {
-    let (pages, unreachable) = split::<Found>(responses);
+fn merge_pages(responses: Responses, limit: usize) -> SearchResult {
+    let (pages, unreachable) = split::<SearchResult>(responses);
     let recording = pages.iter().any(|page| page.recording);
-    let pages = pages.into_iter().map(|Found { records, next, .. }| Page { records, next });
-    let Page { records, next } = Page::merge(pages, limit);
-    Found { records, next, unreachable, recording }
+    let page = RecordPage::merge(pages.into_iter().map(|result| result.page), limit);
+    let mut merged = SearchResult::new(page, recording);
+    merged.unreachable = unreachable;
+    merged
 }
 
 fn add_series(responses: Responses, mut sum: Series) -> Counted {
@@ -201,18 +202,19 @@ async fn read(store: Option<&Store>, request: Request, recording: bool) -> Resul
         json(&Counted { step_ms: bucket_ms, buckets, unreachable: Vec::new() })
     };
     match (store, request) {
-        (None, Request::Search(_)) => Ok(json(&Found { recording, ..Found::default() })),
+        (None, Request::Search(_)) => Ok(json(&SearchResult::new(RecordPage::default(), recording))),
         (None, Request::Series(query)) => Series::empty(&query).map(counted),
         (None, Request::Get(_) | Request::Image(_) | Request::Correct(..)) => Err(StoreError::NotFound),
         (Some(store), Request::Search(search)) => {
-            let Page { records, next } = store.search(*search).await?;
-            let found = Found { records, next, unreachable: Vec::new(), recording };
-            Ok(worker_pool::run(found.records.len() * RECORD_BYTES, move || json(&found)).await)
+            let found = SearchResult::new(store.page(*search).await?, recording);
+            Ok(worker_pool::run(found.page.records.len() * RECORD_BYTES, move || json(&found)).await)
         }
         (Some(store), Request::Series(query)) => store.series(query).await.map(counted),
-        (Some(store), Request::Get(id)) => Ok(json(&store.get(&id).await?)),
+        (Some(store), Request::Get(id)) => Ok(json(&store.record(&id).await?)),
         (Some(store), Request::Image(id)) => Ok(store.image(&id).await?.1),
-        (Some(store), Request::Correct(id, correction)) => Ok(json(&store.correct(&id, correction).await?)),
+        (Some(store), Request::Correct(id, correction)) => {
+            Ok(json(&store.set_correction(&id, correction).await?))
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use lineside_node::{Opening, Sha256};
-use lineside_records::{Filter, PAGE_RECORDS_MAX, Record, Verdict};
+use lineside_records::{Filter, InspectionRecord, PAGE_RECORDS_MAX, Verdict};
 use lineside_teach_engine::{
     replay::{Order, Pair, Replay, Setup, as_inspected, taught_images, with_heatmap},
     runner::Runner,
@@ -112,7 +112,7 @@ impl Replayer<'_> {
         Ok(replay)
     }
 
-    async fn records(&self, station: &str, pair: &Pair) -> Result<Vec<Record>, Failure> {
+    async fn records(&self, station: &str, pair: &Pair) -> Result<Vec<InspectionRecord>, Failure> {
         let mut records = Vec::new();
         for (verdict, is_stored, count) in REPLAYED {
             let (station, verdicts) = (Some(station.to_owned()), vec![verdict]);
