@@ -34,7 +34,7 @@ pub(crate) struct Shell {
 impl Shell {
     pub(crate) fn new() -> Self {
         // Installed here, so that a slow download does not count against the timeout of `lineside up`.
-        lineside_node::runtime::ensure(None, &mut |_| {}).expect("ONNX Runtime can be installed");
+        lineside_tests::library();
         let slot = Slot::shared();
         let home = tempfile::tempdir().expect("a home");
         let [udp_1, udp_2, http_1, http_2] = [(); 4].map(|()| reserved_address().port());
