@@ -76,7 +76,7 @@ def resume(pid: int) -> None:
 def frozen(root: int, includes_members: bool) -> Iterator[None]:
     """Stops parents first and resumes them last, so that a process which a test pauses itself stays paused.
 
-    That also hides the freeze from `nsenter` and `script`, which stop themselves for good when they see their child stop.
+    That also hides the freeze from `nsenter`, which stops itself for good when it sees its child stop.
     """
     with ExitStack() as stack:
         for generation in generations(root):

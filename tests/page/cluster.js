@@ -21,6 +21,9 @@ const PATIENT = Object.fromEntries(readFileSync(join(ROOT, "tests/patient.env"),
 /** For members that must detect a dead or silent peer: the product's timeouts, and only the fixed queue limit. */
 export const DETECTING = { LINESIDE__NODE__ADAPTIVE: PATIENT.LINESIDE__NODE__ADAPTIVE };
 
+/** Runs STUB_BINARY on a pseudo-terminal. `script` would stop itself for good once `just stress` has frozen its child. */
+const ON_TERMINAL = join(ROOT, "tests/stubs/on-terminal");
+
 const SERVED = [
   ...["add", "embed", "part-finder", "surface-defects", "tray-inspection", "vibration-anomaly"].map((name) => `repository/${name}`),
   ...["anomaly", "entities", "marks", "reranker", "table-classes", "talk", "text-labels"].map((name) => `test/${name}`),
@@ -113,11 +116,12 @@ export class Cluster {
   async start(name, role = ["up"], onTerminal = false) {
     const ports = this.members.get(name)?.ports ?? ["--listen", await reservedAddress(), "--http", await reservedAddress()];
     const data = `${this.home}/${name}`;
-    const command = [BINARY, ...role, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
+    const args = [...role, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
     const env = { ...process.env, ...this.settings, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
     if (IS_PLANT) env.LINESIDE_CONFIG = join(process.env.PLANT, "lineside.toml");
-    const [program, ...args] = onTerminal ? ["script", "-qefc", command.join(" "), `${data}.terminal`] : command;
-    const started = spawn(program, args, { env, stdio: ["ignore", "ignore", openSync(`${data}.log`, "a")], detached: true });
+    if (onTerminal) env.STUB_BINARY = BINARY;
+    const screen = onTerminal ? openSync(`${data}.terminal`, "w") : "ignore";
+    const started = spawn(onTerminal ? ON_TERMINAL : BINARY, args, { env, stdio: ["ignore", screen, openSync(`${data}.log`, "a")], detached: true });
     const before = this.address(name)?.pid;
     const address = await until(`${name} starts`, () => {
       if (started.exitCode !== null) throw new Error(`${name} ended with ${started.exitCode}`);
