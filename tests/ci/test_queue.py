@@ -48,6 +48,11 @@ def test_a_suite_runs_once_and_an_unknown_name_is_rejected(queue, tmp_path):
     assert (tmp_path / "order").read_text().split() == ["long", "short"]
 
 
+def test_an_extra_row_replaces_that_of_the_same_name(queue, tmp_path):
+    assert queue("check", SUITES_EXTRA="full 30 broken shared - false\ncheck 9 new shared - echo new >>order").returncode == 0
+    assert (tmp_path / "order").read_text().split() == ["middle", "new", "short", "timed"]
+
+
 def test_a_missing_need_is_named_in_advance_and_skips_its_suite(queue, tmp_path):
     named = queue("--missing", "skips", "timed")
     assert (named.returncode, named.stdout) == (0, "loom is missing: apt-get install loom\n  skips needy\n")

@@ -45,15 +45,16 @@ def failure(kind, call):
     return caught.value
 
 
-def test_no_request_of_5000_is_lost_while_its_gateway_is_killed(gate):
+@pytest.mark.parametrize("count", [500, pytest.param(5000, marks=pytest.mark.full)])
+def test_no_request_is_lost_while_its_gateway_is_killed(gate, count):
     def send(number):
-        if number == 2000:
+        if number == count // 2:
             assert client.gateways[0] == url(gate)
             gate.kill()
         return add(client, number)
 
     with Client(url(gate)) as client, ThreadPoolExecutor(4) as threads:
-        assert list(threads.map(send, range(5000))) == [number + 2 for number in range(5000)]
+        assert list(threads.map(send, range(count))) == [number + 2 for number in range(count)]
         assert client.gateways[-1] == url(gate)
 
 

@@ -43,7 +43,7 @@ def scripted(request, tmp_path_factory):
 
 
 def pytest_collection_modifyitems(items):
-    """Every test runs twice: with three members, and after one of them was killed; the killing is the test between."""
+    """Every test runs with three members, and in a full run again after the test that kills one of them."""
     if IS_PLANT:
         items[:] = [item for item in items if DIRECT.isdisjoint(item.fixturenames)]
     items.sort(key=lambda item: 1 if "killed" in item.name else 0 if members_of(item) == 3 else 2)
@@ -56,7 +56,7 @@ def members_of(item):
 
 def pytest_generate_tests(metafunc):
     if "nodes" in metafunc.fixturenames:
-        metafunc.parametrize("nodes", [3, 2], scope="session")
+        metafunc.parametrize("nodes", [3, pytest.param(2, marks=pytest.mark.full)], scope="session")
 
 
 @pytest.fixture
@@ -69,6 +69,9 @@ def round_of_members(request):
     """The rounds are what they say: no test of the second one runs while all members are alive, nor the other way."""
     if "nodes" in request.fixturenames:
         cluster, nodes = request.getfixturevalue("cluster"), request.getfixturevalue("nodes")
+        if nodes == 2:
+            # A selection such as `-m full` leaves out the test that kills it.
+            cluster["weld"].kill()
         cluster.wait_until(lambda: cluster.alive() == nodes)
 
 

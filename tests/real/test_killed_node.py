@@ -73,7 +73,7 @@ class Text:
 @pytest.fixture
 def cluster():
     """A gateway, `press`, and three nodes with the model. Its files are large, and pytest would keep them."""
-    with tempfile.TemporaryDirectory() as home, Cluster(pathlib.Path(home), [MODEL]) as cluster:
+    with tempfile.TemporaryDirectory() as home, Cluster(pathlib.Path(home), [MODEL], detecting=True) as cluster:
         (cluster.models / MODEL / "model.toml").write_text(SETTINGS)
         cluster.add("press", "gateway")
         for name in NODES:
@@ -83,6 +83,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.full
 def test_texts_of_a_killed_node_go_on_as_the_model_writes_them(cluster, judge, capsys):
     undisturbed = [text.whole() for text in [Text(cluster.founder.http, prompt) for prompt in PROMPTS]]
 

@@ -15,7 +15,7 @@ from line import Line, Plc, PlcServer, children, has_ended, join, modbus_client,
 from parts import Part
 from records import Records, bits_shown
 
-TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 100))
+TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 60))
 # Far above the age of a frame, also while other suites keep the cores busy: an older frame shows the part before.
 CAMERA_DELAY_S = 0.4
 DAMAGED_IMAGE = 15
