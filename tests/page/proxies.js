@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { go, logOut, open, shot } from "./browser.js";
+import { assertStatus, go, logOut, open, shot } from "./browser.js";
 import { Cluster, HOST, PREFIX, until } from "./cluster.js";
 
 const cluster = new Cluster();
@@ -62,6 +62,7 @@ for (const [origin, heading, shown, logged] of [
     const page = await asGuest(await origin());
     await page.getByRole("heading", { name: heading }).waitFor();
     assert.ok((await page.locator(".verdict pre").innerText()).includes(shown));
+    if (heading.includes("host name")) await assertStatus(page, /./, 403);
     await shot(page, heading.split(" ").at(-1));
     await until("the log has the line", () => readFileSync(join(cluster.home, "press.log"), "utf8").includes(logged ?? shown));
     await page.context().close();
