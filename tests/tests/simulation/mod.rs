@@ -50,7 +50,7 @@ fn check(seed: u64) -> Result<Summary, String> {
     })
 }
 
-/// The default. `just check` goes on to 200, and `just check-all` to 2,000.
+/// The default. `just check-all` goes on to 2,000.
 const SEEDS: u64 = 50;
 
 fn requested_seeds() -> Option<Range<u64>> {
@@ -62,12 +62,6 @@ fn requested_seeds() -> Option<Range<u64>> {
 #[test]
 fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
     check_all(requested_seeds().unwrap_or_else(|| lineside_testing::seeds(SEEDS)));
-}
-
-#[test]
-#[ignore = "a long run"]
-fn no_rule_is_broken_in_further_seeds() {
-    check_all(SEEDS..200);
 }
 
 #[expect(clippy::print_stderr, reason = "`just simulate` shows the summary")]
