@@ -2,6 +2,7 @@
 
 pub mod auth;
 pub mod capacity;
+mod compat;
 pub mod egress;
 pub mod limit;
 pub(crate) mod rejections;

@@ -11,7 +11,7 @@ use crate::{
     gateway::shared::Shared,
     telemetry::{
         metrics::CLIENT_GONE,
-        recent::{RequestOutcome, RequestRecord},
+        recent::{Record, RequestOutcome, RequestRecord},
         trace::RequestSpan,
     },
 };
@@ -74,6 +74,11 @@ impl LoggedRequest {
 }
 
 impl Shared {
+    /// A view of [`Self::log_request`].
+    pub fn note(&self, is_good: bool, span: Option<&RequestSpan>, record: impl FnOnce() -> Record) {
+        self.log_request(is_good, span, || record().into());
+    }
+
     /// Writes down what became of a request, as far as somebody may look for it.
     pub fn log_request(
         &self,

@@ -7,7 +7,6 @@
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
 pub mod commissioning;
-mod compat;
 pub mod dependents;
 pub mod discover;
 pub mod feed;

@@ -2,6 +2,7 @@
 //!
 //! [`table`] says which there are. Here is what they do, whatever their wire; [`json`] reads and writes them as JSON-RPC.
 
+mod compat;
 pub mod generation;
 pub(crate) mod handlers;
 pub mod json;
@@ -46,7 +47,7 @@ use crate::{
 };
 use table::Method;
 
-pub use crate::compat::{may, read};
+pub use compat::{may, read};
 pub use json::answer;
 
 /// The params of a call, in whatever form its wire has.

@@ -50,7 +50,7 @@ pub struct GatewayRpc {
 }
 
 /// The params of a call as MessagePack.
-pub(crate) struct Part<'a>(&'a Bytes);
+struct Part<'a>(&'a Bytes);
 
 impl Params for Part<'_> {
     fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
@@ -225,7 +225,7 @@ impl GatewayRpc {
                 row.authorize(&shard.shared, &caller)?;
                 let _permit = shard.shared.capacity.enter(caller.charged)?;
                 let caller = &caller.local_only(says_local_only(encoded)?);
-                let params = EncodedParams::MessagePack(Part(encoded));
+                let params = EncodedParams::MessagePack(encoded);
                 let result = handler(Request { shard: &shard, caller, params, deadline }).await?;
                 Ok(result.seen_by(&shard.shared, caller))
             }

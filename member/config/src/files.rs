@@ -11,6 +11,7 @@ use std::{
 use super::{
     error::Mistake,
     keys::{KEYS, Key},
+    named_file::{NamedFile, PushedFile},
     setting::Raw,
     tables::{Table, TableKey, path},
 };
@@ -24,36 +25,6 @@ const NAMES_A_FILE: &str = "the path of a file";
 
 /// The one file that a member creates if it is missing.
 const CREATED: &str = "jobs.webhook_key";
-
-/// A file that a setting names.
-#[derive(Clone, Debug, PartialEq)]
-pub struct NamedFile {
-    /// The key, as `section.name`.
-    pub key: String,
-    /// The key again, or its table: `brokers.line-4`.
-    pub owner: String,
-    pub path: PathBuf,
-    /// The settings that decide where its content goes.
-    destination: Vec<toml::Value>,
-}
-
-impl NamedFile {
-    /// The setting, for a message.
-    pub fn setting(&self) -> String {
-        match self.key.split_once('.') {
-            Some((_, name)) if self.key != self.owner => format!("{name} of {}", self.owner),
-            _ => self.key.clone(),
-        }
-    }
-}
-
-/// A file that pushed settings name.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PushedFile {
-    pub file: NamedFile,
-    /// It breaks the rule, which earlier releases had for upstreams and stations only.
-    pub is_outside: bool,
-}
 
 impl Settings {
     /// Lists the files that these settings name.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     error::{InvalidConfig, Mistake, fail_on},
-    files::PushedFile,
+    named_file::PushedFile,
     origin::Origin,
     sections::Config,
 };

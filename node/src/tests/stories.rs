@@ -360,7 +360,11 @@ async fn many_calls_at_once_are_all_answered_and_leave_nothing_behind() {
 #[tokio::test]
 async fn cluster_models_are_accepted_by_value_and_by_reference() {
     let workshop = Workshop::with(&[("press.onnx", "hold")]);
-    let fixture = floor(&workshop, 1, 1).await;
+    let mut config = config(&workshop.models(), 1, 1);
+    // Under explicit control, only a call would load the version again.
+    config.control = crate::ModelControl::Watch { settle: Duration::from_millis(20) };
+    let fixture = TestNode::with_engine(config, workshop.engine());
+    fixture.ready().await;
     let (name, reason) = ("press".parse().unwrap(), Some("removed".to_owned()));
     let withheld = vec![WithheldVersion { name, version: ModelVersion(1), reason }];
     let is_served = || fixture.node.models().iter().any(|model| model.state == ModelState::Ready);

@@ -26,12 +26,12 @@ use lineside_jobs::Owner;
 use lineside_wire::{ApiKey, Fault, FaultCode, Role, method};
 use tokio::sync::watch;
 
+pub use super::compat::{LoginCode, LoginParams, Operator};
 use super::{
     egress::Egress,
     limit::{Batch, ClientKey, Limiter, NameHasher, address_key, machine_key},
     rejections::{Reason, RejectionCounters},
 };
-pub use crate::compat::{LoginCode, LoginParams, Operator};
 use crate::{
     config::{KeysMode, LiveConfig, ModelControl},
     errors::{Rejection, shown_name},

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-pub use crate::compat::Record;
+pub use super::compat::Record;
 use crate::{
     errors::{self, Rejection},
     flight::{Flight, source::Source},

@@ -2,11 +2,11 @@
 
 use futures_util::future::BoxFuture;
 use lineside_gateway_core::admission::auth::Caller;
-use lineside_wire::Fault;
+use lineside_wire::{Fault, decode_part};
 use tokio::time::Instant;
 
 use super::{After, Params, Query, RpcResult, answer_query, json::Json};
-use crate::{quic::Part, services::Shard, stations};
+use crate::{services::Shard, stations};
 
 /// Serves a call. It returns by the deadline, and restricts an [`RpcResult::Scoped`] to the caller's models.
 pub(crate) type Handler = for<'a> fn(Request<'a>) -> Response<'a>;
@@ -24,14 +24,14 @@ pub(crate) struct Request<'a> {
 /// The params of a call, as its wire encodes them.
 pub(crate) enum EncodedParams<'a> {
     Json(Json<'a>),
-    MessagePack(Part<'a>),
+    MessagePack(&'a [u8]),
 }
 
 impl Params for EncodedParams<'_> {
     fn read<T: serde::de::DeserializeOwned>(&self) -> Result<T, Fault> {
         match self {
             Self::Json(params) => params.read(),
-            Self::MessagePack(params) => params.read(),
+            Self::MessagePack(params) => decode_part(params),
         }
     }
 }

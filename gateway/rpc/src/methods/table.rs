@@ -16,8 +16,8 @@ use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
 use self::params::{CHANGE, EMBED, GENERATE, INFER, JOB, MODEL, PREDICT, RERANK, SUBMIT, VERSION};
+pub use super::compat::{Row, find};
 use super::handlers::{self, Handler};
-pub use crate::compat::{Row, find};
 use crate::manage::ManageMethod;
 pub use commissioning::CommissioningMethod;
 pub use records::RecordMethod;

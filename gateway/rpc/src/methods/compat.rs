@@ -9,7 +9,7 @@ use lineside_gateway_core::{
 };
 use lineside_wire::{Fault, gateway_method};
 
-use crate::methods::{
+use super::{
     Params, RpcCall, authorize, decode,
     table::{self, Dispatch, Method, MethodSpec, Param, Wire},
 };

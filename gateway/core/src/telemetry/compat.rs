@@ -1,72 +1,14 @@
-//! Released types that cannot grow, as views of their successors.
+//! The released record of a request, as a view of its successor.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
-use governor::clock::Clock;
-use lineside_certs::AccessRole;
 use lineside_wire::NodeId;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::{
-    admission::{
-        auth::{Auth, LoginResponse},
-        limit::{Allowances, ClientKey, Cost, Limiter, Limits, RateLimited},
-    },
-    config::Tls,
-    flight::{Flight, source::Source},
-    gateway::shared::Shared,
-    telemetry::{
-        recent::{Recent, RequestOutcome, RequestRecord},
-        trace::RequestSpan,
-    },
-};
-
-/// The fields of [`LoginRequest`](crate::admission::auth::LoginRequest) in 0.5.0.
-#[derive(Serialize, Deserialize)]
-pub struct LoginParams {
-    pub name: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passphrase: Option<String>,
-    #[serde(default)]
-    pub is_engineer: bool,
-}
-
-/// The fields of [`LoginResponse`] in 0.5.0.
-#[derive(Serialize, Deserialize)]
-pub struct LoginCode {
-    pub code: String,
-    pub expires: u64,
-    pub http: String,
-    pub tls: Tls,
-    #[serde(default)]
-    pub lacks_passphrase: bool,
-    #[serde(default)]
-    pub is_engineer: bool,
-}
-
-/// For whom a code was made.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Operator {
-    /// For the log and for corrections.
-    pub name: String,
-    /// `lineside login` was given the passphrase of the CA key.
-    pub has_passphrase: bool,
-    /// Whether the session may change stations, too.
-    pub is_engineer: bool,
-}
-
-impl Auth {
-    /// A view of [`Self::issue_login_code`].
-    pub fn make_login_code(&self, operator: Operator, http: SocketAddr) -> LoginCode {
-        let Operator { name, has_passphrase, is_engineer } = operator;
-        let role = if is_engineer { AccessRole::Engineer } else { AccessRole::Operator };
-        let LoginResponse { code, expires, http, tls, lacks_passphrase, .. } =
-            self.issue_login_code(name, role, has_passphrase, http);
-        LoginCode { code, expires, http, tls, lacks_passphrase, is_engineer }
-    }
-}
+use super::recent::{Recent, RequestOutcome, RequestRecord};
+use crate::flight::{Flight, source::Source};
 
 /// The fields of [`RequestRecord`] in 0.5.0.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -166,29 +108,5 @@ impl Recent {
     pub fn show(&self, after: u64) -> (Vec<Record>, Vec<Record>) {
         let (good, failed) = self.since(after);
         [good, failed].map(|list| list.into_iter().map(Record::from).collect()).into()
-    }
-}
-
-impl Shared {
-    /// A view of [`Self::log_request`].
-    pub fn note(&self, is_good: bool, span: Option<&RequestSpan>, record: impl FnOnce() -> Record) {
-        self.log_request(is_good, span, || record().into());
-    }
-}
-
-impl<C: Clock + Clone> Limits<C> {
-    /// Charges a request that is not part of a batch, and records the remaining quotas in `allowances`.
-    ///
-    /// `key_limiter` replaces the default client limiter. `model_key` maps a model name to its key; its second
-    /// argument tests whether a key already has a bucket.
-    pub fn charge(
-        &self,
-        client: ClientKey,
-        key_limiter: Option<&Limiter<C>>,
-        cost: Cost<'_>,
-        model_key: impl FnOnce(&str, &dyn Fn(ClientKey) -> bool) -> ClientKey,
-        allowances: &mut Allowances,
-    ) -> Result<(), RateLimited> {
-        self.charge_in_batch(client, key_limiter, None, cost, model_key, allowances)
     }
 }

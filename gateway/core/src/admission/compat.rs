@@ -1,0 +1,75 @@
+//! Released types that cannot grow, as views of their successors.
+
+use std::net::SocketAddr;
+
+use governor::clock::Clock;
+use lineside_certs::AccessRole;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    auth::{Auth, LoginResponse},
+    limit::{Allowances, ClientKey, Cost, Limiter, Limits, RateLimited},
+};
+use crate::config::Tls;
+
+/// The fields of [`LoginRequest`](crate::admission::auth::LoginRequest) in 0.5.0.
+#[derive(Serialize, Deserialize)]
+pub struct LoginParams {
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase: Option<String>,
+    #[serde(default)]
+    pub is_engineer: bool,
+}
+
+/// The fields of [`LoginResponse`] in 0.5.0.
+#[derive(Serialize, Deserialize)]
+pub struct LoginCode {
+    pub code: String,
+    pub expires: u64,
+    pub http: String,
+    pub tls: Tls,
+    #[serde(default)]
+    pub lacks_passphrase: bool,
+    #[serde(default)]
+    pub is_engineer: bool,
+}
+
+/// For whom a code was made.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Operator {
+    /// For the log and for corrections.
+    pub name: String,
+    /// `lineside login` was given the passphrase of the CA key.
+    pub has_passphrase: bool,
+    /// Whether the session may change stations, too.
+    pub is_engineer: bool,
+}
+
+impl Auth {
+    /// A view of [`Self::issue_login_code`].
+    pub fn make_login_code(&self, operator: Operator, http: SocketAddr) -> LoginCode {
+        let Operator { name, has_passphrase, is_engineer } = operator;
+        let role = if is_engineer { AccessRole::Engineer } else { AccessRole::Operator };
+        let LoginResponse { code, expires, http, tls, lacks_passphrase, .. } =
+            self.issue_login_code(name, role, has_passphrase, http);
+        LoginCode { code, expires, http, tls, lacks_passphrase, is_engineer }
+    }
+}
+
+impl<C: Clock + Clone> Limits<C> {
+    /// Charges a request that is not part of a batch, and records the remaining quotas in `allowances`.
+    ///
+    /// `key_limiter` replaces the default client limiter. `model_key` maps a model name to its key; its second
+    /// argument tests whether a key already has a bucket.
+    pub fn charge(
+        &self,
+        client: ClientKey,
+        key_limiter: Option<&Limiter<C>>,
+        cost: Cost<'_>,
+        model_key: impl FnOnce(&str, &dyn Fn(ClientKey) -> bool) -> ClientKey,
+        allowances: &mut Allowances,
+    ) -> Result<(), RateLimited> {
+        self.charge_in_batch(client, key_limiter, None, cost, model_key, allowances)
+    }
+}
