@@ -93,8 +93,9 @@ mod tests {
             std::iter::repeat_with(|| errors.read(&socket)).find_map(Result::ok).unwrap()
         };
         errors.record_sent(closed, b"@conn id1 and a payload");
-        errors.record_sent(socket.local_addr().unwrap(), b"@conn id2");
         assert_eq!(report(b"Aconn id1 and another payload"), Some(closed));
+        // Only now: with one hash key in 256, this send takes the slot of the first.
+        errors.record_sent(socket.local_addr().unwrap(), b"@conn id2");
         assert_eq!(report(b"@conn id2"), None, "that id belongs to another address");
         assert_eq!(report(b"@conn id3"), None);
         assert_eq!(report(b"@"), None);
