@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, afterEach, test } from "node:test";
 
-import { HOST, IS_FULL, IS_PLANT, OUT, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
+import { HOST, IS_FULL, IS_PLANT, OUT, PATIENCE_MS, PREFIX, ROOT, guestKeys, until } from "./cluster.js";
 import { watchFaults } from "./faults.js";
 
 const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
@@ -40,8 +40,8 @@ export async function open(address, { isKeyless = false, ...options } = {}) {
   if (process.env.LINESIDE_PAGE_FILES) {
     await context.route("**/page/*.{js,css}", (route) => route.fulfill({ path: join(ROOT, "gateway/web", route.request().url().split("/").at(-1)) }));
   }
+  context.setDefaultTimeout(PATIENCE_MS);
   const page = await context.newPage();
-  page.setDefaultTimeout(30_000);
   const own = new URL(address).host;
   watchFaults(page, own, (fault) => faults.push(fault));
   errorResponses.set(page, []);

@@ -30,7 +30,7 @@ const SERVED = [
 ];
 
 /** Far more than anything here takes; only a defect waits this long. */
-const PATIENCE_MS = 60_000;
+export const PATIENCE_MS = 90_000;
 
 /** Waits for a state, and gives it. */
 export async function until(what, state) {

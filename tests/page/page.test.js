@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 
 import { assertAccessible, assertFits, browser, go, open, shot, testOutsidePlant } from "./browser.js";
-import { Cluster, DETECTING, IS_FULL, OUT, ROOT, until } from "./cluster.js";
+import { Cluster, DETECTING, IS_FULL, OUT, PATIENCE_MS, ROOT, until } from "./cluster.js";
 
 const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
@@ -560,6 +560,7 @@ testOutsidePlant("a page of a listed origin streams a chat, and one of another o
   const [listed, other] = ["localhost", "127.0.0.1"].map((host) => `http://${host}:${site.address().port}`);
   const shared = new Cluster(join(OUT, "cors")).keepModels("talk");
   const tab = await browser.newPage();
+  tab.setDefaultTimeout(PATIENCE_MS);
   try {
     const settings = join(shared.home, "lineside.toml");
     writeFileSync(settings, `[gateway]\nallowed_origins = ["${listed}"]\n`);
