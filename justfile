@@ -177,6 +177,7 @@ released *args="":
     tests/released/run {{args}}
     tests/released/run --binaries
     tests/ignored 'needs released binaries'
+    tests/ignored 'a long run with released binaries'
 
 # Packages in target/package: archive, .deb, wheel, container images, Compose file, Helm chart and the Python client's wheel.
 # Arguments are of deploy/package/build, such as `--machine aarch64`.

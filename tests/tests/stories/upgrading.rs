@@ -68,7 +68,7 @@ async fn upgrade_gateways_first_and_roll_back(release: Release) {
 }
 
 #[tokio::test]
-#[ignore = "needs released binaries"]
+#[ignore = "a long run with released binaries"]
 async fn an_upgrade_from_the_first_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::First).await;
 }
@@ -80,7 +80,7 @@ async fn an_upgrade_from_the_first_release_that_begins_with_the_gateways_and_its
 }
 
 #[tokio::test]
-#[ignore = "needs released binaries"]
+#[ignore = "a long run with released binaries"]
 async fn an_upgrade_from_the_second_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::Second).await;
 }
@@ -92,7 +92,7 @@ async fn an_upgrade_from_the_second_release_that_begins_with_the_gateways_and_it
 }
 
 #[tokio::test]
-#[ignore = "needs released binaries"]
+#[ignore = "a long run with released binaries"]
 async fn an_upgrade_from_the_fourth_release_that_begins_with_the_nodes_costs_no_request() {
     upgrade_nodes_first(Release::Fourth).await;
 }
