@@ -21,6 +21,7 @@ pub mod secret;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub mod toml_hint;
 mod worker;
 
 use std::{

@@ -10,7 +10,7 @@ use std::{
 
 use lineside_brokers::BrokerConfig;
 use lineside_certs::WebName;
-use lineside_disk::text;
+use lineside_disk::{text, toml_hint::with_hint};
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use lineside_station::StationConfig;
 use lineside_wire::WEB_NAMES_MAX;
@@ -254,8 +254,9 @@ impl Loading {
         let table = match DeTable::parse(&text) {
             Ok(table) => table.into_inner(),
             Err(error) => {
-                let place = place(error.span().unwrap_or_default());
-                return self.mistakes.push(Mistake::Syntax { place, reason: one_line(error.message()) });
+                let span = error.span().unwrap_or_default();
+                let reason = with_hint(&one_line(error.message()), &text, span.start);
+                return self.mistakes.push(Mistake::Syntax { place: place(span), reason });
             }
         };
         for (section, entries) in table {

@@ -129,6 +129,7 @@ fn what_is_no_toml_is_refused_with_its_line() {
     let mistake = only_mistake("[gateway]\nburst = = 3\n");
     assert_eq!(mistake.what(), "line.toml:2: not valid TOML");
     assert!(matches!(only_mistake("[node]\nqueue_max = 1\nqueue_max = 2"), Mistake::Syntax { .. }));
+    assert!(only_mistake("[gateway]\nburst = 1,000\n").why().contains("no comma"));
 }
 
 #[test]

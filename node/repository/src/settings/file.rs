@@ -9,7 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lineside_disk::text::{self, NotText};
+use lineside_disk::{
+    text::{self, NotText},
+    toml_hint::with_hint,
+};
 use lineside_wire::ModelName;
 use serde::Deserialize as _;
 use toml::{
@@ -190,12 +193,13 @@ impl Source {
             Ok(settings)
         });
         let settings = parsed.map_err(|error| {
-            let number = self.line_at(error.span().map_or(0, |span| span.start));
+            let offset = error.span().map_or(0, |span| span.start);
+            let number = self.line_at(offset);
             let line = self.text.lines().nth(number - 1).unwrap_or_default();
             let key = line.split(['=', '#']).next().unwrap_or_default().trim();
-            let message = error.message();
+            let message = with_hint(error.message(), &self.text, offset);
             let mut told = format!("{} line {number}", self.name);
-            match unknown_key(message) {
+            match unknown_key(error.message()) {
                 Some((key, mut known)) => {
                     // `Settings` does not know the sections of tasks, which may be what was meant.
                     if top_keys.iter().any(|(span, _)| error.span().as_ref() == Some(span)) {
