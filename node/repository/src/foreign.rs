@@ -19,8 +19,10 @@ pub(crate) enum Foreign {
     Pickle,
     SafeTensors,
     Gguf,
-    /// Compiled for one device: TensorRT's engines, ONNX Runtime's own form, Core ML.
+    /// Compiled for one device: TensorRT's engines, Core ML.
     Compiled,
+    /// ONNX Runtime's flatbuffer for minimal builds.
+    OrtFormat,
     /// Of several files, or packed.
     Archive,
     /// A page that says that the file is to be had elsewhere, or to whom.
@@ -42,7 +44,8 @@ impl Foreign {
             "h5" | "hdf5" | "keras" => Self::Keras,
             "pkl" | "pickle" | "joblib" => Self::Pickle,
             "safetensors" => Self::SafeTensors,
-            "engine" | "plan" | "trt" | "ort" | "mlmodel" => Self::Compiled,
+            "engine" | "plan" | "trt" | "mlmodel" => Self::Compiled,
+            "ort" => Self::OrtFormat,
             "zip" | "tar" | "gz" | "tgz" | "7z" | "rar" | "xz" | "bz2" | "zst" => Self::Archive,
             "part" | "partial" | "filepart" | "crdownload" | "download" | "tmp" if is_model(stem) => {
                 Self::Unfinished
@@ -71,7 +74,7 @@ impl Foreign {
             _ if head.get(257..262) == Some(b"ustar") => Self::Archive,
             [0x89, b'H', b'D', b'F', ..] => Self::Keras,
             [_, _, _, _, b'T', b'F', b'L', b'3', ..] => Self::TfLite,
-            [_, _, _, _, b'O', b'R', b'T', b'M', ..] => Self::Compiled,
+            [_, _, _, _, b'O', b'R', b'T', b'M', ..] => Self::OrtFormat,
             [0x80, 2..=5, ..] => Self::Pickle,
             [b'G', b'G', b'U', b'F', ..] => Self::Gguf,
             // The length of a JSON text, and its beginning.
@@ -113,6 +116,10 @@ impl fmt::Display for Foreign {
             Self::Compiled => {
                 "compiled for one device: copy the ONNX model that it was built from, and name the device in \
                  [execution]"
+            }
+            Self::OrtFormat => {
+                "in ONNX Runtime's ORT format, whose graph cannot be checked before it loads: copy the .onnx file that \
+                 it was converted from"
             }
             Self::Archive => "an archive: unpack it, and copy the .onnx file out of it",
             Self::WebPage => "a web page: what was downloaded is not the file, but a page about it",
@@ -160,6 +167,7 @@ mod tests {
     fn a_file_is_known_by_its_name() {
         assert_eq!(Foreign::by_name("best.PT"), Some(("best", Foreign::PyTorch)));
         assert_eq!(Foreign::by_name("weld.v2.tflite"), Some(("weld.v2", Foreign::TfLite)));
+        assert_eq!(Foreign::by_name("weld.ort"), Some(("weld", Foreign::OrtFormat)));
         assert_eq!(Foreign::by_name("weld.onnx.gz"), Some(("weld", Foreign::Archive)));
         assert_eq!(Foreign::by_name("weld.onnx.part"), Some(("weld", Foreign::Unfinished)));
         for other in ["README.md", "weld.toml", "labels.txt", "weld.onnx.data", "notes.tmp", ".pt", "weld"] {
@@ -184,6 +192,7 @@ mod tests {
             (b"\x1f\x8b\x08\0", Foreign::Archive),
             (b"\x89HDF\r\n\x1a\n", Foreign::Keras),
             (b"\x1c\0\0\0TFL3", Foreign::TfLite),
+            (b"\x14\0\0\0ORTM", Foreign::OrtFormat),
             (b"\x80\x04\x95\x01", Foreign::Pickle),
             (b"\x40\0\0\0\0\0\0\0{\"w\":{}}", Foreign::SafeTensors),
             (b"\r\n <!DOCTYPE HTML>", Foreign::WebPage),
