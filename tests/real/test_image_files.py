@@ -7,12 +7,13 @@ import zlib
 
 import numpy as np
 import pytest
+import tifffile
 from harness import ROOT, Member, copy_models, run
 from PIL import Image
 
 SAMPLES = ROOT / "models/samples/surface-defects"
 GOOD, BAD = (np.asarray(Image.open(SAMPLES / f"{name}-00.png")) for name in ("ok", "scratch"))
-NEW_SUBFILE_TYPE, MAX_SAMPLE_VALUE, SAMPLE_FORMAT = 254, 281, 339
+NEW_SUBFILE_TYPE, FILL_ORDER, MAX_SAMPLE_VALUE, SAMPLE_FORMAT = 254, 266, 281, 339
 DEPTHS = [10, 12, 14, 16]
 
 
@@ -138,6 +139,28 @@ def test_a_valid_tiff_is_read_or_unsupported(member):
     ]:
         error = rejection(member, "plain", file)
         assert "unsupported kind" in error and "save it as" in error and "broken" not in error
+
+
+@pytest.mark.parametrize("compression", ["raw", "tiff_lzw"])
+@pytest.mark.parametrize("pixels", [BAD, deep(BAD, 16)], ids=["8", "16"])
+def test_the_fill_order_is_applied(member, monkeypatch, pixels, compression):
+    # Pillow's own writer sets the tag, and leaves the bits as they are.
+    monkeypatch.setattr("PIL.TiffImagePlugin.WRITE_LIBTIFF", True)
+    file = saved(pixels, "TIFF", compression=compression, tiffinfo={FILL_ORDER: 2})
+    assert Image.open(io.BytesIO(file)).tag_v2[FILL_ORDER] == 2
+    assert predict(member, "plain", file) == predict(member, "plain", saved(BAD))
+
+
+def test_planes_are_read_or_unsupported(member):
+    planes = np.stack([GOOD, BAD, BAD.T])
+
+    def planar(**layout):
+        tifffile.imwrite(file := io.BytesIO(), planes, photometric="rgb", planarconfig="separate", **layout)
+        return file.getvalue()
+
+    for file in [planar(rowsperstrip=48), planar(tile=(32, 32)), planar(tile=(32, 48))]:
+        assert predict(member, "plain", file) == predict(member, "plain", saved(planes.transpose(1, 2, 0)))
+    assert "a separate plane for each channel" in rejection(member, "plain", planar(tile=(48, 48)))
 
 
 def test_limits_are_found_at_the_models_depth(tmp_path):

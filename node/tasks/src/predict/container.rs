@@ -1,6 +1,6 @@
 //! Finds what a PNG or TIFF file holds besides the pixels that its decoder gives. The only file that names `tiff`. Pure.
 
-use std::io::Cursor;
+use std::{borrow::Cow, io::Cursor};
 
 use lineside_wire::image_check::FULL_RANGE_CHUNK;
 use tiff::{
@@ -17,6 +17,12 @@ pub(super) const PARTS_MAX: usize = 32_768;
 
 /// Most previews in a file: halving the longest side gives no more.
 pub(super) const PREVIEWS_MAX: usize = 16;
+
+/// The value of `PlanarConfiguration` for a plane for each channel.
+const PLANAR: u64 = 2;
+
+/// The value of `FillOrder` for bytes that begin with their lowest bit.
+const LOWEST_BIT_FIRST: u64 = 2;
 
 pub(super) const PNG_SIGNATURE: &[u8] = b"\x89PNG\r\n\x1a\n";
 
@@ -73,6 +79,14 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
     if colour.bit_depth() == 32 && number(tags, Tag::SampleFormat).is_none() {
         return Err(unsupported("TIFF", "its samples are 32-bit integers"));
     }
+    // The decoder trims the padding of the bottom tiles only in the first plane, and panics in the last.
+    if number(tags, Tag::PlanarConfiguration) == Some(PLANAR)
+        && number(tags, Tag::SamplesPerPixel) > Some(1)
+        && let Some((height, tile)) = number(tags, Tag::ImageLength).zip(number(tags, Tag::TileLength))
+        && !height.is_multiple_of(tile)
+    {
+        return Err(unsupported("TIFF", "it has both tiles and a separate plane for each channel"));
+    }
     let channels = if matches!(colour, ColorType::RGB(_)) { 3 } else { 4 };
     let largest = number(tags, Tag::MaxSampleValue).and_then(|value| u16::try_from(value).ok());
     Ok(Container {
@@ -80,6 +94,33 @@ pub(super) fn tiff(file: &[u8]) -> Result<Container, String> {
         has_further_image,
         has_further_channel: number(tags, Tag::SamplesPerPixel).is_some_and(|samples| samples > channels),
     })
+}
+
+/// Applies a TIFF file's `FillOrder`, which the decoder ignores. As in libtiff, that comes before decompression.
+///
+/// # Errors
+/// It has that tag, and its strips or tiles cannot be found.
+pub(super) fn with_usual_fill_order(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+    // The decoder has its own words for a broken file.
+    let Ok(mut decoder) = Decoder::new(Cursor::new(file)) else { return Ok(file.into()) };
+    let tags = &mut decoder.image_ifd();
+    if number(tags, Tag::FillOrder) != Some(LOWEST_BIT_FIRST) {
+        return Ok(file.into());
+    }
+    let broken = || "the TIFF file is broken: its strips or tiles overlap, or lie outside it".to_owned();
+    let mut list = |either: [Tag; 2]| {
+        either.into_iter().find_map(|tag| tags.find_tag_unsigned_vec::<usize>(tag).ok()?)
+    };
+    let offsets = list([Tag::StripOffsets, Tag::TileOffsets]).ok_or_else(broken)?;
+    let lengths = list([Tag::StripByteCounts, Tag::TileByteCounts]).ok_or_else(broken)?;
+    let (mut reversed, mut budget) = (file.to_vec(), file.len());
+    for (offset, length) in offsets.into_iter().zip(lengths) {
+        // Overlaps would make the time quadratic.
+        budget = budget.checked_sub(length).ok_or_else(broken)?;
+        let strip = file.get(offset..offset.saturating_add(length)).ok_or_else(broken)?;
+        reversed[offset..].iter_mut().zip(strip).for_each(|(to, from)| *to = from.reverse_bits());
+    }
+    Ok(reversed.into())
 }
 
 /// Whether the first directory is the image, and only its previews follow. `None` if one of them cannot be read.

@@ -111,7 +111,11 @@ pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result
 /// # Panics
 /// The general decoder rejects that file, or finds other pixels in it.
 pub fn is_read_in_place(file: &[u8]) -> bool {
-    let _either = (file.strip_prefix(PNG_SIGNATURE).map(container::png), container::tiff(file));
+    let _either = (
+        file.strip_prefix(PNG_SIGNATURE).map(container::png),
+        container::tiff(file),
+        container::with_usual_fill_order(file),
+    );
     let Ok(decoder) = BmpDecoder::new(Cursor::new(file)) else { return false };
     let Some(in_place) = bmp::raster(file, decoder.dimensions().into(), decoder.get_palette()) else {
         return false;
@@ -165,6 +169,7 @@ fn decode_file(file: &[u8]) -> Result<Content<'_>, String> {
             None => pixels("BMP", decoder, Container::default()),
         }
     } else if TIFF_STARTS.iter().any(|start| file.starts_with(start)) {
+        let file = &*container::with_usual_fill_order(file)?;
         let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| rejection("TIFF", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| rejection("TIFF", &error))?;
