@@ -40,6 +40,7 @@ mod export;
 pub mod foreign;
 mod format;
 pub mod gguf;
+mod graph;
 pub mod language_model;
 mod layout;
 mod listing;

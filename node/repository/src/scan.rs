@@ -6,7 +6,6 @@
 
 mod contents;
 mod external;
-mod labels;
 mod reader;
 mod rules;
 mod tabular;
@@ -27,14 +26,16 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    contents::FileContents,
+    contents::{FileContents, operator},
     reader::{Reader, Stop},
 };
+pub use crate::graph::outputs::{Classes, OutputFacts};
 use crate::{
     ModelFormat,
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
+    graph::{Operation, outputs, rows},
     layout::MODEL_BYTES_MAX,
     settings::ModelLimits,
 };
@@ -80,6 +81,30 @@ pub struct ScannedModel {
     pub gguf: Option<GgufFacts>,
 }
 
+/// What follows from the data flow of a model's graph. The default knows nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GraphAnalysis {
+    /// Whether each row of the outputs is proven to depend only on the same row of the inputs, or why it is not.
+    pub row_proof: Result<(), String>,
+    /// By name.
+    pub outputs: BTreeMap<String, OutputFacts>,
+}
+
+impl Default for GraphAnalysis {
+    fn default() -> Self {
+        Self { row_proof: Err("the graph was not analysed".to_owned()), outputs: BTreeMap::new() }
+    }
+}
+
+impl GraphAnalysis {
+    fn of(file: &FileContents) -> Self {
+        let opset = file.opsets.get("ai.onnx").copied().unwrap_or(0);
+        let is_function = |it: &Operation| file.functions.contains_key(&operator(&it.domain, &it.operator));
+        Self { row_proof: rows::prove(&file.graph, opset, is_function), outputs: outputs::facts(&file.graph) }
+    }
+}
+
 /// Why a model is refused before it is opened; the text is for the person who put it there.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
@@ -99,9 +124,17 @@ pub enum ScanError {
 /// # Errors
 /// See [`ScanError`]. No other file was opened when a rule about files is broken.
 pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
+    analyze(model, limits).map(|(scanned, _)| scanned)
+}
+
+/// Like [`scan`], and also analyses the graph of the bytes that it hashes.
+///
+/// # Errors
+/// As [`scan`].
+pub fn analyze(model: &Path, limits: &ModelLimits) -> Result<(ScannedModel, GraphAnalysis), ScanError> {
     let unreadable = |error| ScanError::Unreadable { path: model.to_owned(), error };
     if is_gguf(model) {
-        return scan_gguf(model);
+        return Ok((scan_gguf(model)?, GraphAnalysis::default()));
     }
     let (mut file, bytes) = open(model).map_err(unreadable)?;
     if bytes > MODEL_BYTES_MAX {
@@ -112,7 +145,7 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
     // Their own crates check them, and neither can name another file.
     if ModelFormat::of(model) != ModelFormat::Onnx {
         let sha256 = Sha256::of_file(file).map_err(unreadable)?;
-        return Ok(ScannedModel { sha256, bytes, ..ScannedModel::default() });
+        return Ok((ScannedModel { sha256, bytes, ..ScannedModel::default() }, GraphAnalysis::default()));
     }
     let (found, own) = read(&mut file, bytes, &limits.domains).map_err(|stop| match stop {
         Stop::Read(error) => unreadable(error),
@@ -128,7 +161,8 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
     }
     lines.sort();
     let sha256 = if weights.is_empty() { own } else { Sha256::of(lines.concat().as_bytes()) };
-    Ok(ScannedModel {
+    let analysis = GraphAnalysis::of(&found);
+    let scanned = ScannedModel {
         sha256,
         bytes: weights.iter().map(external::Weights::bytes).fold(bytes, u64::saturating_add),
         external: weights.into_iter().map(|weights| weights.path).collect(),
@@ -142,7 +176,8 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
         class_labels: found.tabular.class_labels(),
         nullable_inputs: found.tabular.into_nullable_inputs(),
         gguf: None,
-    })
+    };
+    Ok((scanned, analysis))
 }
 
 /// Reads a language model of llama.cpp. Its beginning first: what cannot be served is not read to its end.
@@ -168,7 +203,7 @@ fn read(from: impl Read, bytes: u64, domains: &[String]) -> Result<(FileContents
 
 /// The same for bytes that are no file, for the fuzz target: what a rule or the form says against them.
 pub fn refusal(bytes: &[u8]) -> Option<String> {
-    match read(bytes, bytes.len() as u64, &[]) {
+    match read(bytes, bytes.len() as u64, &[]).map(|(found, _)| GraphAnalysis::of(&found)) {
         Ok(_) => None,
         Err(Stop::Form(text) | Stop::Rule(text)) => Some(text),
         Err(Stop::Read(error)) => Some(error.to_string()),

@@ -7,8 +7,9 @@ use super::{
     reader::Stop,
     rules::product,
     tabular::{TabularAttributes, TabularGraph},
-    tensor::{Tensor, named, shown},
+    tensor::Tensor,
 };
+use crate::graph::{Graph, named, shown};
 
 /// Most nodes of a model, with those of its functions and branches. The largest language models have some ten thousand;
 /// ONNX Runtime takes about a kibibyte for each, and its rewriting of the graph takes more than proportional time.
@@ -82,6 +83,7 @@ pub(super) struct FileContents {
     pub(super) tensors: u64,
     pub(super) is_dynamically_quantized: bool,
     pub(super) tabular: TabularGraph,
+    pub(super) graph: Graph,
 }
 
 /// An operator's identity, by which a function of the file is called.

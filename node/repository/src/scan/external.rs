@@ -13,8 +13,8 @@ use std::{
 
 use rustix::fs::OFlags;
 
-use super::{ScanError, tensor::shown};
-use crate::digest::Sha256;
+use super::ScanError;
+use crate::{digest::Sha256, graph::shown};
 
 /// Most files of a model: some exporters write one for each tensor.
 pub(super) const FILES_MAX: usize = 16_384;

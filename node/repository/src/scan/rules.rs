@@ -5,9 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use super::{
     contents::{Body, DerivedTensor, FileContents, NODES_MAX, Size, operator},
     reader::Stop,
-    tensor::shown,
 };
-use crate::layout::MODEL_BYTES_MAX;
+use crate::{graph::shown, layout::MODEL_BYTES_MAX};
 
 /// Most bytes of tensors that a model makes out of constants: as many as a file could hold written out. ONNX Runtime
 /// makes them at load, and keeps them.

@@ -5,10 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use super::{contents::Node, labels::Labels, tensor::named};
-
-/// Most inputs of one node that are followed: a pipeline concatenates at most one for each column.
-pub(super) const NODE_INPUTS_MAX: usize = 1024;
+use super::contents::Node;
+use crate::graph::{NODE_INPUTS_MAX, labels::Labels, named};
 
 /// Most edges that are followed, some 10 MB. An isolation forest, the largest such graph, has a tenth of it.
 const EDGES_MAX: usize = 200_000;

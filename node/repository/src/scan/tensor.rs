@@ -1,14 +1,17 @@
 //! One tensor of a file: what it says it holds, and what it brings.
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    io::Read,
-};
+use std::io::Read;
+
+use lineside_onnx::FLOAT;
 
 use super::{
     external::External,
-    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
     reader::{Reader, Span, Stop, Value},
+};
+use crate::graph::{
+    Literal, NUMBERS_MAX,
+    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
+    shown,
 };
 
 /// Longest name of a tensor, a file, an operator or a domain, in bytes: exporters that put a whole path of modules into
@@ -18,12 +21,6 @@ pub(super) const NAME_BYTES_MAX: usize = 4096;
 /// Most dimensions of a tensor. ONNX Runtime's own operators end at eight.
 const DIMS_MAX: usize = 64;
 
-/// Most numbers that a small tensor may have for them to be looked at, as a shape.
-pub(super) const NUMBERS_MAX: usize = 16;
-
-/// Longest name in a message, in characters.
-const SHOWN_CHARS_MAX: usize = 64;
-
 /// ONNX's number for whole numbers of 64 bits, which shapes are of.
 pub(super) const INT64: u64 = 7;
 
@@ -32,13 +29,6 @@ const INT32: u64 = 6;
 
 /// ONNX's number for texts.
 const STRING: u64 = 8;
-
-/// A name that is only compared.
-pub(super) fn named(name: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    name.hash(&mut hasher);
-    hasher.finish()
-}
 
 /// A tensor, without its elements.
 #[derive(Debug, Default)]
@@ -54,6 +44,8 @@ pub(super) struct Tensor {
     values: u64,
     numbers: Vec<i64>,
     labels: Labels,
+    /// The first bytes of `float_data`.
+    float_head: Vec<u8>,
     /// Bytes of those fields.
     value_bytes: u64,
     /// What is said about a file, by key.
@@ -98,7 +90,7 @@ impl Tensor {
                 let bytes = reader.length(span);
                 self.values += bytes / if number == 4 { 4 } else { 8 };
                 self.value_bytes += bytes;
-                reader.pass(value)?;
+                self.add_floats(&reader.head(span, NUMBERS_MAX * size_of::<f32>())?);
             }
             (5 | 7 | 11, Value::Span(span)) => {
                 self.value_bytes += reader.length(span);
@@ -112,7 +104,8 @@ impl Tensor {
                 self.number(value.cast_signed());
                 self.labels.add_integers(1, &[value.cast_signed()]);
             }
-            (4 | 10, Value::Fixed(_)) => {
+            (4 | 10, Value::Fixed(bits)) => {
+                self.add_floats(&(bits as u32).to_le_bytes());
                 (self.values, self.value_bytes) = (self.values + 1, self.value_bytes + 8);
             }
             (13, Value::Span(span)) => {
@@ -152,6 +145,11 @@ impl Tensor {
         if self.numbers.len() < NUMBERS_MAX {
             self.numbers.push(number);
         }
+    }
+
+    fn add_floats(&mut self, bytes: &[u8]) {
+        self.float_head.extend_from_slice(bytes);
+        self.float_head.truncate(NUMBERS_MAX * size_of::<f32>());
     }
 
     /// Its name as a message shows it.
@@ -245,6 +243,27 @@ impl Tensor {
         numbers.get(..elements).map(<[i64]>::to_vec)
     }
 
+    pub(super) fn literal(&self) -> Literal {
+        let count = usize::try_from(self.elements()).ok();
+        let elements =
+            count.filter(|count| *count <= NUMBERS_MAX && self.outside.is_empty()).and_then(|count| {
+                let numbers: Vec<_> = match self.kind {
+                    INT32 | INT64 if self.raw > 0 => self.raw_integers().into_iter().map(Some).collect(),
+                    INT32 | INT64 => self.numbers.iter().copied().map(Some).collect(),
+                    FLOAT => {
+                        let bytes = if self.raw > 0 { &self.raw_head } else { &self.float_head };
+                        let floats = bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes));
+                        floats
+                            .map(|float| (f32::from(float as i16) == float).then_some(float as i64))
+                            .collect()
+                    }
+                    _ => return None,
+                };
+                numbers.get(..count).map(<[_]>::to_vec)
+            });
+        Literal { dims: self.dims.clone(), elements }
+    }
+
     /// Its elements, if it is a list of integers or strings: the classes of a classifier, perhaps.
     pub(super) fn take_labels(&mut self) -> Option<Labels> {
         if self.dims.len() != 1 || !matches!(self.kind, INT32 | INT64 | STRING) {
@@ -265,11 +284,6 @@ impl Tensor {
             self.raw_head.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).collect()
         }
     }
-}
-
-/// A name as a message shows it.
-pub(super) fn shown(name: &str) -> String {
-    format!("{:?}", crate::clipped(name, SHOWN_CHARS_MAX))
 }
 
 fn entry<R: Read>(reader: &mut Reader<R>, span: Span) -> Result<(String, String), Stop> {

@@ -1,6 +1,7 @@
 //! Graphs as the converters build them, reduced to the fields that the scan reads.
 
-use super::{labels::CLASSES_MAX, *};
+use super::*;
+use crate::graph::labels::CLASSES_MAX;
 use lineside_onnx::protobuf::{message, varint};
 
 fn text(field: u64, text: &str) -> Vec<u8> {

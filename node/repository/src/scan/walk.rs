@@ -6,11 +6,14 @@ use std::io::Read;
 
 use super::{
     contents::{Body, CONTEXT_BYTES_MAX, FileContents, NODES_MAX, Node, operator},
-    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
     reader::{Reader, Span, Stop, Value},
     rules::MADE_BYTES_MAX,
-    tabular::NODE_INPUTS_MAX,
-    tensor::{NAME_BYTES_MAX, NUMBERS_MAX, Tensor, named},
+    tensor::{NAME_BYTES_MAX, Tensor},
+};
+use crate::graph::{
+    self, ATTRIBUTES_MAX, NODE_INPUTS_MAX, NUMBERS_MAX, Operation, ValueInfo,
+    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
+    named,
 };
 
 /// Most tensors in a file, those in attributes too; a node has a few at most.
@@ -32,6 +35,9 @@ const METADATA_BYTES_MAX: usize = 1 << 20;
 
 /// Paths of an `EPContext` that are looked at: there must be one.
 const CONTEXTS_SEEN: usize = 2;
+
+/// The fields `tensor_type`, `shape` and `dim` below a `TypeProto`.
+const PATH_TO_DIMS: [u32; 3] = [1, 2, 1];
 
 /// Reads a `ModelProto` of so many bytes.
 pub(super) fn walk<R: Read>(reader: &mut Reader<R>, bytes: u64) -> Result<FileContents, Stop> {
@@ -58,6 +64,8 @@ struct Attribute {
     tensor: Option<Tensor>,
     text: Option<Vec<u8>>,
     refers: bool,
+    count: u64,
+    has_graph: bool,
 }
 
 impl<R: Read> Walk<'_, R> {
@@ -149,7 +157,7 @@ impl<R: Read> Walk<'_, R> {
                 (10, Value::Span(span)) => {
                     domain = self.reader.text(span, NAME_BYTES_MAX, "the domain of a function")?;
                 }
-                (7, Value::Span(span)) => self.node(span, &mut body)?,
+                (7, Value::Span(span)) => drop(self.node(span, &mut body)?),
                 // Its attributes' defaults.
                 (11, Value::Span(span)) => drop(self.attribute(span, &mut body)?),
                 (_, value) => self.reader.pass(value)?,
@@ -170,9 +178,17 @@ impl<R: Read> Walk<'_, R> {
     fn graph(&mut self, span: Span, body: &mut Body) -> Result<(), Stop> {
         while let Some((number, value)) = self.reader.field(span)? {
             match (number, value) {
-                (1, Value::Span(span)) => self.node(span, body)?,
-                (5, Value::Span(span)) => {
-                    let mut tensor = self.tensor(span)?;
+                (1, Value::Span(node)) => {
+                    let operation = self.node(node, body)?;
+                    if span.is_top_level() {
+                        self.found.graph.add_operation(operation);
+                    }
+                }
+                (5, Value::Span(initializer)) => {
+                    let mut tensor = self.tensor(initializer)?;
+                    if span.is_top_level() {
+                        self.found.graph.add_initializer(named(&tensor.name), tensor.literal());
+                    }
                     if let Some(labels) = tensor.take_labels() {
                         self.found.tabular.add_constant(&tensor.name, labels, &self.found.producer);
                     }
@@ -182,12 +198,14 @@ impl<R: Read> Walk<'_, R> {
                 }
                 // Those of a subgraph are not the model's.
                 (11, Value::Span(value)) if span.is_top_level() => {
-                    let name = self.value_info(value)?;
-                    self.found.tabular.add_input(name);
+                    let input = self.value_info(value)?;
+                    self.found.tabular.add_input(input.name.clone());
+                    self.found.graph.add_input(input);
                 }
                 (12, Value::Span(value)) if span.is_top_level() => {
-                    let name = self.value_info(value)?;
+                    let name = self.value_info(value)?.name;
                     self.found.tabular.add_output(&name);
+                    self.found.graph.add_output(name);
                 }
                 (15, Value::Span(span)) => self.sparse(span)?,
                 (_, value) => self.reader.pass(value)?,
@@ -196,16 +214,36 @@ impl<R: Read> Walk<'_, R> {
         Ok(())
     }
 
-    /// The name in a `ValueInfoProto`.
-    fn value_info(&mut self, span: Span) -> Result<String, Stop> {
-        let mut name = Vec::new();
+    fn value_info(&mut self, span: Span) -> Result<ValueInfo, Stop> {
+        let mut info = ValueInfo::default();
         while let Some((number, value)) = self.reader.field(span)? {
             match (number, value) {
-                (1, Value::Span(span)) => name = self.reader.head(span, NAME_BYTES_MAX)?,
+                (1, Value::Span(span)) => {
+                    info.name =
+                        String::from_utf8_lossy(&self.reader.head(span, NAME_BYTES_MAX)?).into_owned();
+                }
+                (2, Value::Span(span)) => self.dims(span, &PATH_TO_DIMS, &mut info.dims)?,
                 (_, value) => self.reader.pass(value)?,
             }
         }
-        Ok(String::from_utf8_lossy(&name).into_owned())
+        Ok(info)
+    }
+
+    /// Collects the dimensions at this path of field numbers. One beyond the limit shows that there are too many.
+    fn dims(&mut self, span: Span, path: &[u32], dims: &mut Vec<Option<i64>>) -> Result<(), Stop> {
+        let mut length = None;
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (path, value) {
+                ([next, rest @ ..], Value::Span(span)) if number == *next => self.dims(span, rest, dims)?,
+                // Some exporters write -1 for a dynamic one.
+                ([], Value::Number(fixed)) if number == 1 => length = i64::try_from(fixed).ok(),
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        if path.is_empty() && dims.len() <= NUMBERS_MAX {
+            dims.push(length);
+        }
+        Ok(())
     }
 
     fn tensor(&mut self, span: Span) -> Result<Tensor, Stop> {
@@ -255,26 +293,30 @@ impl<R: Read> Walk<'_, R> {
         }
     }
 
-    fn node(&mut self, span: Span, body: &mut Body) -> Result<(), Stop> {
+    fn node(&mut self, span: Span, body: &mut Body) -> Result<Operation, Stop> {
         self.found.nodes += 1;
         body.nodes += 1;
         if self.found.nodes > NODES_MAX {
             return Err(Stop::Rule(format!("the model has more than {NODES_MAX} nodes")));
         }
-        let mut node = Node::default();
+        let (mut node, mut operation) = (Node::default(), Operation::default());
         while let Some((number, value)) = self.reader.field(span)? {
             match (number, value) {
                 (1, Value::Span(span)) if node.inputs.len() < NODE_INPUTS_MAX => {
                     node.inputs.push(self.name_of_value(span)?);
                 }
-                (2, Value::Span(span)) if node.output.is_none() => {
-                    node.output = Some(self.name_of_value(span)?);
+                (2, Value::Span(span)) if operation.outputs.len() < NODE_INPUTS_MAX => {
+                    operation.outputs.push(self.name_of_value(span)?);
                 }
                 (4, Value::Span(span)) => {
                     node.operator = self.reader.text(span, NAME_BYTES_MAX, "the name of an operator")?;
                 }
                 (5, Value::Span(span)) => {
                     let attribute = self.attribute(span, body)?;
+                    operation.has_subgraph |= attribute.has_graph;
+                    if operation.attributes.len() < ATTRIBUTES_MAX {
+                        operation.attributes.push(attribute.summary());
+                    }
                     node.take(attribute);
                 }
                 (7, Value::Span(span)) => {
@@ -284,7 +326,16 @@ impl<R: Read> Walk<'_, R> {
             }
         }
         *body.calls.entry(operator(&node.domain, &node.operator)).or_default() += 1;
-        self.found.note(node)
+        node.output = operation.outputs.first().copied();
+        let operation = Operation {
+            operator: node.operator.clone(),
+            domain: node.domain.clone(),
+            inputs: node.inputs.clone(),
+            value: node.value.as_ref().map(Tensor::literal),
+            classes: node.tabular.classes.clone(),
+            ..operation
+        };
+        self.found.note(node).map(|()| operation)
     }
 
     fn name_of_value(&mut self, span: Span) -> Result<u64, Stop> {
@@ -306,13 +357,22 @@ impl<R: Read> Walk<'_, R> {
                 }
                 (5, Value::Span(span)) => attribute.tensor = Some(self.tensor(span)?),
                 (10, Value::Span(span)) => drop(self.tensor(span)?),
-                (6 | 11, Value::Span(span)) => self.graph(span, body)?,
+                (6 | 11, Value::Span(span)) => {
+                    attribute.has_graph = true;
+                    self.graph(span, body)?;
+                }
+                (7, Value::Fixed(_)) => attribute.count += 1,
+                (7, Value::Span(span)) => {
+                    attribute.count += self.reader.length(span) / size_of::<f32>() as u64;
+                    self.reader.pass(value)?;
+                }
                 (8, Value::Number(int)) => attribute.ints(1, &[int.cast_signed()]),
                 (8, Value::Span(span)) => {
                     let (count, first) = self.reader.numbers(span, CLASSES_MAX)?;
                     attribute.ints(count, &first);
                 }
                 (9, Value::Span(span)) => {
+                    attribute.count += 1;
                     attribute.labels.add_string(self.reader.head(span, CLASS_BYTES_MAX + 1)?);
                 }
                 (21, value) => {
@@ -328,7 +388,19 @@ impl<R: Read> Walk<'_, R> {
 }
 
 impl Attribute {
+    fn summary(&self) -> graph::Attribute {
+        graph::Attribute {
+            name: self.name.clone(),
+            int: self.int.unwrap_or(0),
+            ints: (!self.many_ints).then(|| self.ints.clone()),
+            has_nonzero_int: self.has_nonzero_int,
+            count: self.count,
+            text: self.text.clone().unwrap_or_default(),
+        }
+    }
+
     fn ints(&mut self, count: u64, first: &[i64]) {
+        self.count += count;
         self.labels.add_integers(count, first);
         self.has_nonzero_int |= first.iter().any(|int| *int != 0);
         self.ints.extend_from_slice(first);

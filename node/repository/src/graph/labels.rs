@@ -1,14 +1,14 @@
 //! The elements of an attribute or a tensor, kept while they are few enough to be a classifier's classes.
 
 /// Most classes that are kept: classifiers of tables have tens, and every row of a response names all of them.
-pub(super) const CLASSES_MAX: usize = 10_000;
+pub(crate) const CLASSES_MAX: usize = 10_000;
 
 /// Longest class name that is kept, in bytes: twice the longest label of ImageNet.
-pub(super) const CLASS_BYTES_MAX: usize = 256;
+pub(crate) const CLASS_BYTES_MAX: usize = 256;
 
 /// Integers or strings, all or none: a truncated list would give scores the wrong names.
-#[derive(Debug, Default)]
-pub(super) struct Labels {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Labels {
     integers: Vec<i64>,
     strings: Vec<String>,
     is_incomplete: bool,
@@ -16,14 +16,14 @@ pub(super) struct Labels {
 
 impl Labels {
     /// Adds `count` integers, of which `first` were read.
-    pub(super) fn add_integers(&mut self, count: u64, first: &[i64]) {
+    pub(crate) fn add_integers(&mut self, count: u64, first: &[i64]) {
         self.is_incomplete |= (first.len() as u64) < count || self.integers.len() + first.len() > CLASSES_MAX;
         if !self.is_incomplete {
             self.integers.extend_from_slice(first);
         }
     }
 
-    pub(super) fn add_string(&mut self, bytes: Vec<u8>) {
+    pub(crate) fn add_string(&mut self, bytes: Vec<u8>) {
         match String::from_utf8(bytes) {
             Ok(name) if name.len() <= CLASS_BYTES_MAX && self.strings.len() < CLASSES_MAX => {
                 self.strings.push(name);
@@ -32,13 +32,23 @@ impl Labels {
         }
     }
 
-    pub(super) fn sorted(mut self) -> Self {
+    pub(crate) const fn are_strings(&self) -> bool {
+        !self.strings.is_empty()
+    }
+
+    /// The memory of their names.
+    pub(crate) fn bytes(&self) -> usize {
+        let lengths: usize = self.strings.iter().map(String::len).sum();
+        lengths + (self.integers.len() + self.strings.len()) * size_of::<String>()
+    }
+
+    pub(crate) fn sorted(mut self) -> Self {
         self.integers.sort_unstable();
         self.strings.sort_unstable();
         self
     }
 
-    pub(super) fn into_names(self) -> Vec<String> {
+    pub(crate) fn into_names(self) -> Vec<String> {
         if self.is_incomplete {
             return Vec::new();
         }
