@@ -347,10 +347,10 @@ fn one(
     is_chosen: bool,
 ) -> ExaminedVersion {
     let scanned = match opener {
-        Some(opener) => opener.engine.scan(&files.model, &settings.limits),
-        None => scan::scan(&files.model, &settings.limits),
+        Some(opener) => opener.engine.analyze(&files.model, &settings.limits),
+        None => scan::analyze(&files.model, &settings.limits),
     };
-    let scanned = match scanned {
+    let (scanned, analysis) = match scanned {
         Ok(scanned) => scanned,
         Err(rejected) => return unavailable(number, rejected.to_string()),
     };
@@ -362,7 +362,7 @@ fn one(
         Err(reason) => return unavailable(number, reason),
     };
     let tasks = (is_chosen && opener.is_none())
-        .then(|| declared_tasks(files, &scanned))
+        .then(|| declared_tasks(files, &scanned, &analysis))
         .flatten()
         .unwrap_or_default();
     let facts = FileFacts {
@@ -414,7 +414,11 @@ fn check_graphless(repository: &Scan, files: &Files) -> Result<Signature, String
 
 /// The tasks that follow from the tensors which the graph declares. ONNX Runtime may infer more of them, so settings that do
 /// not fit these are no finding.
-fn declared_tasks(files: &Files, graph: &scan::ScannedModel) -> Option<Tasks> {
+fn declared_tasks(
+    files: &Files,
+    graph: &scan::ScannedModel,
+    analysis: &scan::GraphAnalysis,
+) -> Option<Tasks> {
     if files.format() != ModelFormat::Onnx || graph.gguf.is_some() || folder_of(&files.model).is_some() {
         return None;
     }
@@ -422,7 +426,7 @@ fn declared_tasks(files: &Files, graph: &scan::ScannedModel) -> Option<Tasks> {
     let signature = Signature::declared_in(&files.model).filter(|_| settings.sequence.is_none())?;
     let version =
         ScannedVersion { repository: &files.repository, files, source: &source, settings: &settings, graph };
-    version.tasks(&signature, None).ok().map(|(tasks, _)| tasks)
+    version.tasks(&signature, analysis, None).ok().map(|(tasks, _)| tasks)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lineside_node_repository::{
     Signature,
-    scan::{ScanError, ScannedModel},
+    scan::{GraphAnalysis, ScanError, ScannedModel},
     settings::ModelLimits,
 };
 use lineside_node_runtime::backend::{
@@ -306,6 +306,14 @@ impl Isolation {
 impl Backend for Isolation {
     fn scan(&self, model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         self.engine.scan(model, limits)
+    }
+
+    fn analyze(
+        &self,
+        model: &Path,
+        limits: &ModelLimits,
+    ) -> Result<(ScannedModel, GraphAnalysis), ScanError> {
+        self.engine.analyze(model, limits)
     }
 
     fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {

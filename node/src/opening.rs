@@ -11,6 +11,7 @@ mod chunks;
 mod elasticity;
 mod graphless;
 mod language_model;
+mod rows;
 mod tasks;
 
 use std::{
@@ -29,8 +30,8 @@ use lineside_node_repository::{
     language_model::folder_of,
     load_check::{CHANGED, CheckedFiles, OpenAttempt},
     policy,
-    scan::ScannedModel,
-    settings::{Batching, BatchingMode, DeclaredTensors, NokDifference, SettingError, Settings, Source},
+    scan::{GraphAnalysis, ScannedModel},
+    settings::{DeclaredTensors, NokDifference, SettingError, Settings, Source},
 };
 use lineside_node_runtime::{
     backend::{
@@ -38,14 +39,17 @@ use lineside_node_runtime::{
         providers::{CPU, shares_cores},
     },
     line::LineGate,
-    measure::{self, Decision, Measurement},
+    measure::{self, Decision},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
 use lineside_node_tasks::{golden, schema};
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
-use self::elasticity::{OpenedVersion, may_gain};
+use self::{
+    elasticity::{OpenedVersion, may_gain},
+    rows::RowEvidence,
+};
 pub(crate) use self::{
     graphless::{compile as compile_wasm, parse as parse_pipeline},
     tasks::ScannedVersion,
@@ -90,8 +94,8 @@ impl ModelOpener {
             source.warn(files.unread());
             settings.check(None).map_err(|wrong| source.tell(&wrong))?;
             self.give_way();
-            let scanned =
-                self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
+            let (scanned, analysis) =
+                self.engine.analyze(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             files.check_weights(&scanned.external)?;
             let version = ScannedVersion {
                 repository: &self.repository,
@@ -101,7 +105,7 @@ impl ModelOpener {
                 graph: &scanned,
             };
             let opened = match files.format() {
-                ModelFormat::Onnx => self.open_scanned(name, files, settings, &source, &scanned),
+                ModelFormat::Onnx => self.open_scanned(name, files, settings, &source, &scanned, &analysis),
                 ModelFormat::Wasm => self.open_wasm(version),
                 ModelFormat::Pipeline => graphless::definition(name, version)
                     .and_then(|pipeline| self.open_pipeline(&pipeline, steps)),
@@ -128,6 +132,7 @@ impl ModelOpener {
         settings: Settings,
         source: &Source,
         scanned: &ScannedModel,
+        analysis: &GraphAnalysis,
     ) -> Result<ReadyVersion, String> {
         let converted = self.converted(files, scanned)?;
         let graph =
@@ -162,7 +167,8 @@ impl ModelOpener {
             graph: scanned,
         };
         let session = sessions.first_mut().filter(|_| self.engine.warms_up());
-        let (tasks, noticed) = version.tasks(visible, session.map(|session| session.as_mut() as _))?;
+        let (tasks, noticed) =
+            version.tasks(visible, analysis, session.map(|session| session.as_mut() as _))?;
         opened.warnings.extend(noticed);
         if let Some(session) = sessions.first_mut() {
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
@@ -171,7 +177,16 @@ impl ModelOpener {
             Some(tried) => tried,
             None => self.measured(&mut sessions, &settings),
         };
-        let mut decision = batching(&tried.measured, &settings.batching, scanned)?;
+        let evidence = RowEvidence {
+            settings: &settings,
+            proof: &analysis.row_proof,
+            measured: &tried.measured,
+            is_dynamically_quantized: scanned.is_dynamically_quantized,
+            batches_texts: tasks.batches_texts(),
+        };
+        let rows = evidence.independence();
+        let (mut decision, warning) = evidence.batching(&rows, &signature)?;
+        opened.warnings.extend(warning);
         let is_on_cpu = shares_cores(&opened.provider, &settings.execution);
         let version = OpenedVersion {
             settings: &settings,
@@ -179,6 +194,7 @@ impl ModelOpener {
             signature: &signature,
             tried: &tried,
             batching: &decision,
+            has_independent_rows: rows.holds(),
             is_on_cpu,
         };
         let (elasticity, finding) = version.elasticity(wide);
@@ -186,7 +202,7 @@ impl ModelOpener {
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
         let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);
-        let tasks = tasks.with_batch_size(decision.max_size);
+        let tasks = tasks.with_independent_rows(rows.holds()).with_batch_size(decision.max_size);
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         // Other providers keep a copy of the weights for each session.
         let shared_bytes = if opened.provider == CPU { scanned.bytes } else { 0 };
@@ -201,6 +217,7 @@ impl ModelOpener {
             ..info
         };
         lineside_wire::chunks::allow(&mut info, splits_task, chunk_bytes);
+        lineside_wire::chunks::set_independent_rows(&mut info, rows.holds());
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {
@@ -318,15 +335,6 @@ fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, 
         return Err(source.tell(&SettingError::new(NokDifference::KEY, reason)));
     }
     Ok(ready)
-}
-
-fn batching(measured: &Measurement, batching: &Batching, scanned: &ScannedModel) -> Result<Decision, String> {
-    // The measurement's made-up inputs may not show it.
-    if scanned.is_dynamically_quantized && batching.mode == BatchingMode::Auto {
-        let reason = "it is dynamically quantised, so a row's result depends on its batch".to_owned();
-        return measure::decide(&Measurement { unfit: Some(reason), ..measured.clone() }, batching);
-    }
-    measure::decide(measured, batching)
 }
 
 fn rules(settings: &Settings, decision: &Decision) -> BatchRules {

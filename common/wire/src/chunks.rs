@@ -22,6 +22,7 @@ pub const PROGRESS: &str = "chunk_progress";
 
 const TASK: &str = "lineside.chunk_task";
 const TENSOR_BYTES: &str = "lineside.chunk_bytes";
+const INDEPENDENT_ROWS: &str = "lineside.independent_rows";
 
 /// Sets the answers of [`allows_task`] and [`tensor_bytes`], whatever a model's files have put there.
 pub fn allow(engine: &mut EngineInfo, has_task: bool, tensor_bytes: Option<u64>) {
@@ -41,6 +42,17 @@ pub fn allows_task(engine: &EngineInfo) -> bool {
 #[must_use]
 pub fn tensor_bytes(engine: &EngineInfo) -> Option<u64> {
     engine.declared.parameters.get(TENSOR_BYTES)?.parse().ok()
+}
+
+/// Sets the answer of [`independent_rows`], whatever a model's files have put there.
+pub fn set_independent_rows(engine: &mut EngineInfo, are_independent: bool) {
+    engine.declared.parameters.insert(INDEPENDENT_ROWS.to_owned(), are_independent.to_string());
+}
+
+/// Whether the model's rows are proven or stated to be independent. `None` from a node of 0.5.0 or earlier.
+#[must_use]
+pub fn independent_rows(engine: &EngineInfo) -> Option<bool> {
+    engine.declared.parameters.get(INDEPENDENT_ROWS)?.parse().ok()
 }
 
 #[cfg(test)]

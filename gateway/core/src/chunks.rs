@@ -9,7 +9,6 @@
 //! another chunk of its request, so a small request gets the next session that is free. All that counts requests, such
 //! as rate limits, metrics, records and routes, sees only the whole one.
 
-mod independence;
 mod join;
 mod split;
 #[cfg(test)]
@@ -177,16 +176,6 @@ impl LargeRequest {
             if version.is_none() {
                 *version = Some(inferred.reply.result.version);
                 splitter.pin(inferred.reply.result.version);
-                if kind == Kind::Tensors {
-                    let Some((mut check, expected)) = independence::check(&chunk, &inferred.reply) else {
-                        return Ok(None);
-                    };
-                    check.call.deadline = self.deadline();
-                    let (_, checked) = Box::pin(self.send(dispatcher, check)).await?;
-                    if !independence::passes(&expected, &checked.reply) {
-                        return Ok(None);
-                    }
-                }
                 let known = dispatcher.cluster.sessions(call.params.model.as_str());
                 // A job leaves a session to live requests.
                 let usable = if self.is_job { known.spare() } else { known.all };

@@ -41,7 +41,7 @@ use std::{
 use lineside_node_repository::{
     Signature,
     load_check::{CheckedFiles, OpenAttempt},
-    scan::{ScanError, ScannedModel, scan},
+    scan::{GraphAnalysis, ScanError, ScannedModel, scan},
     settings::{Execution, ModelLimits, Precision},
 };
 use lineside_wire::{InvalidTensor, Tensor};
@@ -72,6 +72,19 @@ pub trait Backend: Send + Sync + 'static {
     /// See [`ScanError`].
     fn scan(&self, model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         scan(model, limits)
+    }
+
+    /// Like [`Self::scan`], with what follows from the graph. By default nothing does, since that depends on how a backend
+    /// runs it.
+    ///
+    /// # Errors
+    /// See [`ScanError`].
+    fn analyze(
+        &self,
+        model: &Path,
+        limits: &ModelLimits,
+    ) -> Result<(ScannedModel, GraphAnalysis), ScanError> {
+        Ok((self.scan(model, limits)?, GraphAnalysis::default()))
     }
 
     /// Reads a model and makes it ready to run. Takes as long as the model is large.

@@ -1,8 +1,8 @@
 //! Whether joining requests pays: measured when a model is loaded, not assumed.
 //!
 //! Convolutional networks lose on a CPU when their rows run together, matrix products win sixfold; the file does not
-//! tell which it is. [`measure`] runs made-up rows through a session, checks that a row's answer does not depend on its
-//! neighbours, and times 1, 4 and 16 rows; [`decide`] is arithmetic on that.
+//! tell which it is. [`measure`] runs made-up rows through a session, vetoes batching if a row's result depends on its
+//! neighbours, and times 1, 4 and 16 rows; [`decide`] is arithmetic on that. Passing this probe proves nothing.
 //!
 //! Limits: a third of a second for all timings beyond the first run of each size. A model whose rows gain nothing by four
 //! is not run with sixteen.
@@ -129,17 +129,14 @@ fn unfit(signature: &Signature) -> Option<String> {
     if signature.inputs.is_empty() {
         return Some("the model has no inputs".to_owned());
     }
-    let fixed = |side: &str, spec: &TensorSpec| match spec.shape.first() {
-        None => Some(format!("the file declares no dimensions for the {side} {:?}", spec.name)),
+    // Of the outputs, the runs tell: converters declare wrong shapes for them.
+    signature.inputs.iter().find_map(|spec| match spec.shape.first() {
+        None => Some(format!("the file declares no dimensions for the input {:?}", spec.name)),
         Some(fixed) if *fixed >= 0 => {
-            Some(format!("the first dimension of the {side} {:?} is fixed at {fixed}", spec.name))
+            Some(format!("the first dimension of the input {:?} is fixed at {fixed}", spec.name))
         }
         Some(_) => None,
-    };
-    let inputs = signature.inputs.iter().find_map(|spec| fixed("input", spec));
-    // Of an output that the file says nothing about, the runs tell.
-    let outputs = signature.outputs.iter().filter(|spec| !spec.shape.is_empty());
-    inputs.or_else(|| outputs.into_iter().find_map(|spec| fixed("output", spec)))
+    })
 }
 
 /// The shapes of made-up inputs.

@@ -2,16 +2,16 @@
 
 use std::{
     cmp::Reverse,
-    sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     thread,
     time::Duration,
 };
 
 use lineside_node_runtime::{
     backend::{RunError, STACK_BYTES, Session},
-    measure::{RunTime, agree},
+    measure::RunTime,
 };
-use lineside_wire::{Datatype, Limits, Tensor};
+use lineside_wire::{Limits, Tensor};
 use tracing::warn;
 
 use super::{ElasticSession, input_bytes, run_times::LONG_RUN, timed};
@@ -20,20 +20,15 @@ use crate::tensor_batch::{join, split};
 /// Most parts of a split run for each core: small parts end at about the same time, and give a borrowed session back soon.
 const PARTS_PER_CORE: u64 = 4;
 
-/// Split runs of a version that are also run whole, and compared. The two made-up rows at load miss a model that looks
-/// further back along its first dimension.
-const COMPARED_RUNS: u32 = 3;
-
 /// Whether a version's rows may be split.
 pub(super) struct Splitting {
     /// Fewest rows of one part; 0 where rows are not split.
     part_rows_min: AtomicU64,
-    agreed: AtomicU32,
 }
 
 impl Splitting {
     pub(super) fn new(part_rows_min: Option<u64>) -> Self {
-        Self { part_rows_min: AtomicU64::new(part_rows_min.unwrap_or(0)), agreed: AtomicU32::new(0) }
+        Self { part_rows_min: AtomicU64::new(part_rows_min.unwrap_or(0)) }
     }
 
     /// The most parts that these inputs can be split into.
@@ -143,51 +138,24 @@ impl ElasticSession<'_> {
         let bytes = input_bytes(inputs);
         let at_least = self.instances.times().at_least(bytes);
         let cores = self.threads() as u64;
-        // Labels alone agree too easily to show that rows are independent.
-        let is_float = |output: &usize| {
-            let datatype = self.own.signature().outputs[*output].datatype;
-            matches!(datatype, Datatype::Fp16 | Datatype::Bf16 | Datatype::Fp32 | Datatype::Fp64)
-        };
-        if at_least < LONG_RUN || cores == 1 || !wanted.iter().any(is_float) {
+        if at_least < LONG_RUN || cores == 1 {
             return None;
         }
         let rows = even_parts(rows(inputs)?, parts_max.min(PARTS_PER_CORE * cores));
         match self.run_parts(&split(inputs, &rows).ok()?, wanted) {
             Ok((outputs, took)) => {
                 self.instances.times().ran(RunTime { input_bytes: bytes, took });
-                match concatenated(&outputs, &rows) {
-                    Some(Ok(outputs)) => Some(self.compared(outputs, inputs, wanted)),
-                    too_large @ Some(Err(_)) => too_large,
-                    None => {
-                        self.instances.splitting.end();
-                        None
-                    }
+                let outputs = concatenated(&outputs, &rows);
+                // Only a wrong statement in the settings leads here.
+                if outputs.is_none() {
+                    self.instances.splitting.end();
                 }
+                outputs
             }
             // The run as a whole gives the error with the shapes and indices that the caller sent.
             Err(RunError::Failed(_) | RunError::TooLarge { .. }) => None,
             Err(error @ (RunError::Stopped | RunError::Killed(_))) => Some(Err(error)),
         }
-    }
-
-    /// The outputs of a split run, or those of the whole until splitting has proved itself.
-    fn compared(
-        &mut self,
-        outputs: Vec<Tensor>,
-        inputs: &[Tensor],
-        wanted: &[usize],
-    ) -> Result<Vec<Tensor>, RunError> {
-        let splitting = &self.instances.splitting;
-        if COMPARED_RUNS <= splitting.agreed.load(Ordering::Relaxed) {
-            return Ok(outputs);
-        }
-        let whole = self.run_whole(inputs, wanted)?;
-        if agree(&outputs, &whole) {
-            splitting.agreed.fetch_add(1, Ordering::Relaxed);
-        } else {
-            splitting.end();
-        }
-        Ok(whole)
     }
 }
 

@@ -1,15 +1,19 @@
 //! Decides at load which requests gateways may run in chunks. Pure.
 
-use lineside_wire::{Datatype, TaskInfo, chunks};
+use lineside_wire::{TaskInfo, chunks};
 
 use super::elasticity::OpenedVersion;
 
 impl OpenedVersion<'_> {
     /// Whether the texts, documents or records of a request may run apart.
     pub(super) fn splits_task(&self, tasks: &[TaskInfo]) -> bool {
-        // Texts run one at a time where a batch changes a result, and a table's chunks are whole runs of the model.
-        let lists = [TaskInfo::EMBED, TaskInfo::CLASSIFY, TaskInfo::RERANK, TaskInfo::TABLE];
-        let has_task = tasks.iter().any(|task| lists.contains(&task.section.as_str()));
+        let takes_one_row = self.signature.inputs.iter().any(|input| input.shape.first() == Some(&1));
+        let has_task = tasks.iter().any(|task| match task.section.as_str() {
+            // Without independent rows they run singly, which no chunk changes.
+            TaskInfo::EMBED | TaskInfo::CLASSIFY | TaskInfo::RERANK => true,
+            TaskInfo::TABLE => self.has_independent_rows || takes_one_row,
+            _ => false,
+        });
         has_task && self.settings.sequence.is_none()
     }
 
@@ -19,9 +23,7 @@ impl OpenedVersion<'_> {
         // Chunks would pass a limit that is to reject their request.
         let is_limited =
             self.settings.rows_max() != 0 || limits.elements_max.is_some() || !limits.max_shape.is_empty();
-        // A gateway checks each request for rows that depend on each other, which labels alone do not show.
-        let has_floats = self.signature.outputs.iter().any(|output| output.datatype == Datatype::Fp32);
-        if is_limited || !has_floats || !self.may_split_rows() {
+        if is_limited || !self.may_split_rows() {
             return None;
         }
         let rows = chunk_rows(&self.tried.measured.timings)?.max(self.batching.max_size);
@@ -50,16 +52,14 @@ mod tests {
         measure::{Decision, Measurement, RunTime},
         validation::ValidationResult,
     };
-    use lineside_wire::TensorSpec;
 
     use super::*;
 
     const MS: u64 = 1_000_000;
 
-    /// What a model with this `model.toml` and this output is allowed, whose rows of 100 bytes take 10 ms each.
-    fn allowed(settings: &str, datatype: Datatype, scanned: &ScannedModel) -> (bool, Option<u64>) {
+    /// What a model with this `model.toml` and this task is allowed, whose rows of 100 bytes take 10 ms each.
+    fn allowed(settings: &str, section: &str, has_independent_rows: bool) -> (bool, Option<u64>) {
         let settings: Settings = toml::from_str(settings).unwrap();
-        let outputs = vec![TensorSpec { name: "y".to_owned(), datatype, shape: vec![-1] }];
         let tried = ValidationResult {
             measured: Measurement { unfit: None, timings: vec![(1, 10 * MS), (4, 40 * MS)] },
             run: Some(RunTime { input_bytes: 100, took: Duration::from_millis(10) }),
@@ -67,25 +67,26 @@ mod tests {
         };
         let version = OpenedVersion {
             settings: &settings,
-            scanned,
-            signature: &Signature { inputs: Vec::new(), outputs },
+            scanned: &ScannedModel::default(),
+            signature: &Signature::default(),
             tried: &tried,
             batching: &Decision::default(),
+            has_independent_rows,
             is_on_cpu: true,
         };
-        let task = TaskInfo { section: TaskInfo::EMBED.to_owned(), ..TaskInfo::default() };
+        let task = TaskInfo { section: section.to_owned(), ..TaskInfo::default() };
         (version.splits_task(&[task]), version.chunk_bytes())
     }
 
     #[test]
     fn rows_that_may_depend_on_each_other_are_not_split() {
-        let plain = ScannedModel::default();
-        let quantized = ScannedModel { is_dynamically_quantized: true, ..ScannedModel::default() };
-        assert_eq!(allowed("", Datatype::Fp32, &plain), (true, Some(1000)));
-        assert_eq!(allowed("", Datatype::Fp32, &quantized), (true, None));
-        assert_eq!(allowed("", Datatype::Int64, &plain), (true, None));
-        assert_eq!(allowed("[batching]\nmax_size = 1", Datatype::Fp32, &plain), (true, None));
-        assert_eq!(allowed("[sequence]", Datatype::Fp32, &plain), (false, None));
+        let (texts, table) = (TaskInfo::EMBED, TaskInfo::TABLE);
+        assert_eq!(allowed("", table, true), (true, Some(1000)));
+        assert_eq!(allowed("", table, false), (false, None));
+        assert_eq!(allowed("", texts, false), (true, None));
+        assert_eq!(allowed("[batching]\nmax_size = 1", texts, true), (true, None));
+        assert_eq!(allowed("[batching]\nmode = 'on'\nmax_size = 1", texts, true), (true, Some(1000)));
+        assert_eq!(allowed("[sequence]", texts, true), (false, None));
     }
 
     #[test]

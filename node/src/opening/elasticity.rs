@@ -1,6 +1,10 @@
 //! Decides at load what a version may do with idle cores. Pure.
 
-use lineside_node_repository::{Signature, scan::ScannedModel, settings::Settings};
+use lineside_node_repository::{
+    Signature,
+    scan::ScannedModel,
+    settings::{BatchingMode, Settings},
+};
 use lineside_node_runtime::{backend::Session, measure::Decision, validation::ValidationResult};
 
 use crate::elastic::{Elasticity, LONG_RUN};
@@ -16,6 +20,7 @@ pub(super) struct OpenedVersion<'a> {
     pub(super) signature: &'a Signature,
     pub(super) tried: &'a ValidationResult,
     pub(super) batching: &'a Decision,
+    pub(super) has_independent_rows: bool,
     pub(super) is_on_cpu: bool,
 }
 
@@ -48,11 +53,10 @@ impl OpenedVersion<'_> {
 
     /// Whether the rows of a request may run apart.
     pub(super) fn may_split_rows(&self) -> bool {
-        // Timings exist only where the measurement found a row's result to be the same alone and in a batch.
-        let has_independent_rows = !self.tried.measured.timings.is_empty()
-            && !self.scanned.is_dynamically_quantized
-            && self.settings.sequence.is_none();
-        has_independent_rows && self.settings.batching.max_size != Some(1)
+        let Settings { batching, sequence, .. } = self.settings;
+        // With the mode "on", this size states that rows are independent, and only declines dynamic batching.
+        let is_declined = batching.max_size == Some(1) && batching.mode == BatchingMode::Auto;
+        self.has_independent_rows && sequence.is_none() && !is_declined
     }
 }
 

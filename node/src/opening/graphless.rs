@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lineside_node_pipeline::{Pipeline, PipelineError};
 use lineside_node_repository::{
     Files, Signature,
+    scan::GraphAnalysis,
     settings::{SettingError, Source},
 };
 use lineside_node_runtime::{
@@ -85,7 +86,11 @@ impl ModelOpener {
         let mut ready =
             Self::graphless(version, &signature, &*session, self.sessions.get(), EngineInfo::WASM)?;
         if let Some(session) = ready.sessions.first_mut() {
-            let (tasks, warnings) = version.tasks(&signature, Some(session.as_mut() as _))?;
+            let (tasks, warnings) =
+                version.tasks(&signature, &GraphAnalysis::default(), Some(session.as_mut() as _))?;
+            // A module has no graph to prove anything from.
+            let has_independent_rows = tasks.batches_texts();
+            let tasks = tasks.with_independent_rows(has_independent_rows);
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
             ready.info.warnings.extend(warnings);
             (ready.info.tasks, ready.tasks) = (tasks.info(), tasks.with_binary_inputs());

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use lineside_node_repository::{
     Files, Signature,
-    scan::ScannedModel,
+    scan::{GraphAnalysis, ScannedModel},
     settings::{Settings, Source},
 };
 use lineside_node_runtime::backend::{Session, guarded};
@@ -29,6 +29,7 @@ impl ScannedVersion<'_> {
     pub(crate) fn tasks(
         self,
         signature: &Signature,
+        analysis: &GraphAnalysis,
         session: Option<&mut dyn Session>,
     ) -> Result<(Tasks, Vec<String>), String> {
         let folder = self
@@ -38,7 +39,8 @@ impl ScannedVersion<'_> {
         let append_command = |toml: &str| self.append_command(toml);
         let model =
             TaskModel { signature, folder: &folder, graph: self.graph, append_command: &append_command };
-        guarded(|| Tasks::open(self.settings, model, session))?.map_err(|wrong| self.source.tell(&wrong))
+        guarded(|| Tasks::open_analyzed(self.settings, model, analysis, session))?
+            .map_err(|wrong| self.source.tell(&wrong))
     }
 
     /// The shell command that adds lines to the version's settings, in a way that the cluster takes over.

@@ -283,13 +283,7 @@ async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
 
     let mut parts: Vec<usize> = kiln.take_runs().iter().map(|(_, rows)| *rows).collect();
     parts.sort_unstable();
-    assert_eq!(parts, [2, 2, 2, 2, 2, 3, 3, 3, 19]);
-
-    // The first three are compared with a run of the whole. Parts out of order would end the splitting.
-    for is_compared in [true, true, false] {
-        echo(Arc::clone(&fixture), "slow", (0..8).map(|row| row as f32).collect()).await.unwrap();
-        assert_eq!(kiln.take_runs().iter().any(|(_, rows)| *rows == 8), is_compared);
-    }
+    assert_eq!(parts, [2, 2, 2, 2, 2, 3, 3, 3]);
 }
 
 #[tokio::test]
@@ -319,14 +313,11 @@ async fn rows_are_not_split_when_batching_is_off() {
 }
 
 #[tokio::test]
-async fn rows_that_depend_on_each_other_only_in_real_requests_get_the_result_of_the_whole() {
-    let (kiln, fixture) = Kiln::start(3, IN_PAIRS).await;
-    for _ in 0..5 {
-        kiln.take_runs();
-        let response = fixture.send(rows("slow", &[COUNTED; 8])).await.unwrap();
-        assert_eq!(response.floats("y"), [0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0]);
-    }
-    assert!(matches!(kiln.take_runs()[..], [(_, 8)]), "it is no longer split");
+async fn rows_that_pass_the_probe_are_not_split_without_a_proof_or_statement() {
+    let (kiln, fixture) = Kiln::start(3, "").await;
+    let response = fixture.send(rows("slow", &[COUNTED; 8])).await.unwrap();
+    assert_eq!(response.floats("y"), [0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0]);
+    assert!(matches!(kiln.take_runs()[..], [(_, 8)]));
 }
 
 #[tokio::test]

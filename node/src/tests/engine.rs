@@ -554,7 +554,7 @@ fn a_model_that_mixes_its_rows_is_found() {
     let sum: &[(&str, &str, &[&str], &[&str])] = &[("ReduceSum", "", &["x"], &["y"])];
     let any = [("y", Type::Any(FLOAT))];
     let found = measured(&Network { nodes: sum, outputs: &any, ..Network::default() });
-    assert_eq!(found.unfit.unwrap(), "the first dimension of the output \"y\" is fixed at 1");
+    assert!(found.unfit.unwrap().ends_with("[1] for one row, [1] for two"));
 }
 
 #[test]

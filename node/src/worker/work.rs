@@ -162,7 +162,7 @@ impl Work<'_> {
                 Fault { executed: if ran { Executed::Yes } else { Executed::No }, ..fault }
             }
             TaskError::Outputs(reason) => {
-                let text = format!("{name} ran, but its outputs do not match its model.toml: {reason}");
+                let text = format!("{name} ran, but its outputs do not fit its task: {reason}");
                 Fault::new(FaultCode::InferenceFailed, text)
             }
             TaskError::Stopped(fault) if ran => fault,

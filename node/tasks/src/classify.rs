@@ -17,6 +17,7 @@ pub(crate) use self::settings::Classify;
 use self::{entities::EntityHead, labels::LabelHead, settings::KEYS};
 use crate::{
     ModelContext,
+    class_labels::in_score_order,
     context::TaskContext,
     error::TaskError,
     kind::{Handler, TaskKind, TaskRequest},
@@ -90,8 +91,12 @@ impl TaskKind for Classify {
     fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError> {
         let output = model.output(self.output.as_deref(), KEYS.output)?;
         self.check(&model.signature.outputs[output])?;
+        let labels = in_score_order(
+            self.labels.clone().unwrap_or_default(),
+            model.classes(output),
+            "classify.labels",
+        )?;
         let model = TextModel::new(&self.text(), model, output)?;
-        let labels = self.labels.clone().unwrap_or_default();
         let head = if self.entities == Some(true) {
             Head::Entities(EntityHead::new(self, &model.tokenizer)?)
         } else {
@@ -136,6 +141,10 @@ impl Handler for Classifier {
 
     fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
         self.model.probe(turn)
+    }
+
+    fn batches_texts(&self) -> bool {
+        self.model.takes_batches()
     }
 
     fn labels_of(&self, output: usize) -> &[String] {

@@ -21,6 +21,8 @@ pub struct Run {
 /// A session while one call has it, and the times of what is done there.
 pub struct TaskContext<'a> {
     pub(crate) session: &'a mut dyn Session,
+    /// Whether a task may join or cut rows. `Tasks` sets it.
+    pub(crate) has_independent_rows: bool,
     /// Whether anybody still waits.
     wanted: &'a dyn Fn() -> Result<(), Fault>,
     runs: Vec<Run>,
@@ -30,7 +32,7 @@ pub struct TaskContext<'a> {
 
 impl<'a> TaskContext<'a> {
     pub fn new(session: &'a mut dyn Session, wanted: &'a dyn Fn() -> Result<(), Fault>) -> Self {
-        Self { session, wanted, runs: Vec::new(), prepared: Duration::ZERO }
+        Self { session, has_independent_rows: true, wanted, runs: Vec::new(), prepared: Duration::ZERO }
     }
 
     pub fn into_runs(self) -> Vec<Run> {

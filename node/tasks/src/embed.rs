@@ -150,6 +150,10 @@ impl Handler for Embedder {
     fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
         self.model.probe(turn)
     }
+
+    fn batches_texts(&self) -> bool {
+        self.model.takes_batches()
+    }
 }
 
 impl Embedder {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use lineside_node_repository::{
     Signature,
-    scan::ScannedModel,
+    scan::{Classes, GraphAnalysis, OutputFacts, ScannedModel},
     settings::{DeclaredTensors, Folder, SettingError, nearest},
 };
 use lineside_wire::TensorSpec;
 
-use crate::numbers::is_number;
+use crate::{class_labels::in_score_order, numbers::is_number};
 
 /// Largest file of labels, in bytes.
 pub(super) const LABELS_BYTES_MAX: u64 = 1 << 20;
@@ -24,9 +24,23 @@ pub(crate) struct ModelContext<'a> {
     pub(crate) folder: &'a Folder,
     /// What the model's own file says: its metadata, its classes.
     pub(crate) graph: &'a ScannedModel,
+    pub(crate) analysis: &'a GraphAnalysis,
 }
 
 impl ModelContext<'_> {
+    /// The classes that the graph names for an output.
+    pub(super) fn classes(&self, output: usize) -> Option<&Classes> {
+        self.facts(output)?.classes.as_deref()
+    }
+
+    pub(super) fn repeats_input(&self, output: usize) -> bool {
+        self.facts(output).is_some_and(|facts| facts.repeats_input)
+    }
+
+    fn facts(&self, output: usize) -> Option<&OutputFacts> {
+        self.analysis.outputs.get(&self.signature.outputs[output].name)
+    }
+
     /// The output of this name, or the only one.
     pub(super) fn output(&self, name: Option<&str>, key: &'static str) -> Result<usize, SettingError> {
         let outputs = &self.signature.outputs;
@@ -65,7 +79,8 @@ impl ModelContext<'_> {
             })?;
             // One that the model lacks was told before.
             if let Some(at) = self.signature.outputs.iter().position(|spec| spec.name == output.name) {
-                labels.insert(at, text.lines().map(|line| line.trim().to_owned()).collect());
+                let lines = text.trim_end().lines().map(|line| line.trim().to_owned()).collect();
+                labels.insert(at, in_score_order(lines, self.classes(at), "label_filename")?);
             }
         }
         Ok(labels)

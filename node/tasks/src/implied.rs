@@ -4,13 +4,13 @@
 
 use lineside_node_repository::{
     Signature, clipped,
-    scan::ScannedModel,
+    scan::{GraphAnalysis, ScannedModel},
     settings::{Folder, SettingError, Settings},
 };
 use lineside_node_runtime::backend::Session;
 use lineside_wire::{Datatype, TaskInfo};
 
-use crate::{imply_task, model_config::ModelConfig, tasks::Tasks};
+use crate::{ModelContext, imply_task, model_config::ModelConfig, predict::states_pixel_range, tasks::Tasks};
 
 /// Tasks that are known and not supported, by the start or the end of an architecture's name.
 const UNSUPPORTED: [(&str, &str); 9] = [
@@ -55,9 +55,23 @@ impl Tasks {
         model: TaskModel<'_>,
         session: Option<&mut dyn Session>,
     ) -> Result<(Self, Vec<String>), SettingError> {
+        Self::open_analyzed(settings, model, &GraphAnalysis::default(), session)
+    }
+
+    /// Like [`Self::open`], with what the graph says about its outputs.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_analyzed(
+        settings: &Settings,
+        model: TaskModel<'_>,
+        analysis: &GraphAnalysis,
+        session: Option<&mut dyn Session>,
+    ) -> Result<(Self, Vec<String>), SettingError> {
         let TaskModel { signature, folder, graph, append_command } = model;
+        let model = ModelContext { signature, folder, graph, analysis };
         let load = |settings: &Settings| {
-            let mut tasks = Self::new(settings, signature, folder, graph)?;
+            let mut tasks = Self::load(settings, model)?;
             let warnings = session.map(|session| tasks.probe(session)).transpose()?;
             Ok::<_, SettingError>((tasks, warnings.unwrap_or_default()))
         };
@@ -75,13 +89,18 @@ impl Tasks {
             },
             None => unsupported(folder),
         };
-        let mut tasks = Self::new(settings, signature, folder, graph)?;
+        let mut tasks = Self::load(settings, model)?;
         let warning = rejection.map(|rejection| clipped(&rejection, REJECTION_CHARS_MAX));
         // A `model.toml` would replace the `config.pbtxt` that it has.
-        let suggested = classifier_settings(signature).filter(|_| settings.declared.is_none());
+        let suggested = classifier_settings(model).filter(|_| settings.declared.is_none());
         let suggestion = suggested.map(|toml| {
+            let known = if states_pixel_range(model) {
+                "its Image.* metadata describes only its pixels"
+            } else {
+                "no file says how it was trained"
+            };
             format!(
-                "it has the shape of an image classifier, and no file says how it was trained. Adjust these settings \
+                "it has the shape of an image classifier, and {known}. Adjust these settings \
                  to your training, and apply them with:\n{}",
                 append_command(&toml)
             )
@@ -109,7 +128,8 @@ fn unsupported(folder: &Folder) -> Option<String> {
 }
 
 /// Settings for a model that takes one image and gives one row of scores, with torchvision's usual preprocessing.
-fn classifier_settings(signature: &Signature) -> Option<String> {
+fn classifier_settings(model: ModelContext<'_>) -> Option<String> {
+    let signature = model.signature;
     let ([input], [output]) = (&signature.inputs[..], &signature.outputs[..]) else { return None };
     let (channels, height, width, layout) = match input.shape[..] {
         [_, channels @ (1 | 3), height, width] => (channels, height, width, "nchw"),
@@ -126,7 +146,7 @@ fn classifier_settings(signature: &Signature) -> Option<String> {
     let mut lines =
         vec!["[predict]".to_owned(), format!("size = [{width}, {height}]"), format!("layout = \"{layout}\"")];
     // Channels come last in Keras, which does not normalise with ImageNet's values.
-    if channels == 3 && layout == "nchw" && input.datatype != Datatype::Uint8 {
+    if channels == 3 && layout == "nchw" && input.datatype != Datatype::Uint8 && !states_pixel_range(model) {
         lines.push(
             "mean = [0.485, 0.456, 0.406] # ImageNet's, like std; remove both for pixels of 0 to 1"
                 .to_owned(),

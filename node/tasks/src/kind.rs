@@ -85,6 +85,11 @@ pub(crate) trait Handler: Any + Debug + Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Whether it takes texts, and its probe has found nothing against batches of them.
+    fn batches_texts(&self) -> bool {
+        false
+    }
+
     /// The names of the labels in its results, by index.
     fn labels(&self) -> &[String] {
         &[]

@@ -28,6 +28,7 @@
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 
 pub mod check;
+mod class_labels;
 mod classes;
 mod classify;
 mod context;

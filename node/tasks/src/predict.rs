@@ -59,9 +59,10 @@ use self::{
     image_check::ImageCheck, input::Input, pixels::Image, settings::Embedding, taught::Taught,
 };
 pub use self::{decoded::DecodedImage, depth::BIT_DEPTHS, image::is_read_in_place, measure::measure_image};
-pub(crate) use self::{regions::Regions, settings::Predict};
+pub(crate) use self::{regions::Regions, settings::Predict, sources::image_metadata::states_pixel_range};
 use crate::{
     ModelContext,
+    class_labels::in_score_order,
     context::TaskContext,
     error::{TaskError, invalid},
     kind::{Handler, TaskKind, TaskRequest},
@@ -282,7 +283,7 @@ impl Predictor {
     /// A key does not fit the model.
     fn new(settings: &Predict, model: ModelContext<'_>) -> Result<Self, SettingError> {
         let input = Input::new(settings, model)?;
-        let labels = labels::read(settings, model)?;
+        let mut labels = labels::read(settings, model)?;
         let (decoder, outputs) = if let Some(form) = settings.boxes {
             let (detector, outputs) = Detector::new(form, settings, model, &labels, input.geometry.size)?;
             (Decoder::Detection(detector), outputs)
@@ -291,6 +292,8 @@ impl Predictor {
             (Decoder::Anomaly(detector), outputs)
         } else {
             let output = model.output(settings.output.as_deref(), "predict.output")?;
+            let key = if settings.labels_file.is_some() { "predict.labels_file" } else { "predict.labels" };
+            labels = in_score_order(labels, model.classes(output), key)?;
             let spec = &model.signature.outputs[output];
             let decoder = match settings.embedding {
                 Some(embedding) => Decoder::Embedding(embedding),
@@ -305,6 +308,7 @@ impl Predictor {
                     "the labels file {file} is empty, so responses have only indices: write one name per line"
                 )
             })
+            .chain(sources::image_metadata::warnings(model))
             .collect();
         Ok(Self {
             input,

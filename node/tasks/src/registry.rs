@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use lineside_node_repository::{
     Signature,
-    scan::ScannedModel,
+    scan::{GraphAnalysis, ScannedModel},
     settings::{
         Folder, SettingError, Settings, TaskSchema, TaskSection,
         effective::{self, Section},
@@ -88,7 +88,7 @@ pub fn imply_task(
     folder: &Folder,
     graph: &ScannedModel,
 ) -> Option<&'static str> {
-    let model = ModelContext { signature, folder, graph };
+    let model = ModelContext { signature, folder, graph, analysis: &GraphAnalysis::default() };
     let kind = KINDS.iter().find(|kind| settings.tasks.is_empty() && (kind.is_implied)(model))?;
     settings.tasks.insert(kind.section.name, toml::Table::new().into());
     Some(kind.inputs)

@@ -204,6 +204,10 @@ impl Handler for Reranker {
     fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
         self.model.probe(turn)
     }
+
+    fn batches_texts(&self) -> bool {
+        self.model.takes_batches()
+    }
 }
 
 impl Reranker {

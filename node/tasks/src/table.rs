@@ -104,9 +104,10 @@ impl TaskKind for Table {
     fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {
         origins.fill("table.columns", &mut self.columns, inputs::column_names(model), GRAPH);
         origins.fill("table.allow_missing", &mut self.allow_missing, inputs::allows_missing(model), GRAPH);
-        origins.fill("table.labels", &mut self.labels, outputs::graph_classes(model), GRAPH);
         let output = outputs::default_output(model).map(|at| model.signature.outputs[at].name.clone());
         origins.fill("table.output", &mut self.output, output, GRAPH);
+        let classes = outputs::graph_classes(self, model)?.map(|classes| classes.names);
+        origins.fill("table.labels", &mut self.labels, classes, GRAPH);
         Ok(())
     }
 
@@ -187,6 +188,14 @@ impl Handler for TableHandler {
 impl TableHandler {
     fn run(&self, request: &TableRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
         let Part { skip, rows: count, time } = request.part;
+        let chunk_rows = self.inputs.chunk_rows(turn.has_independent_rows);
+        if chunk_rows.is_none() && (skip > 0 || count.is_some()) {
+            return Err(TaskError::Sent(format!(
+                "the model's rows may depend on each other, so its tables run whole: leave out {} and {}",
+                chunks::SKIP_ROWS,
+                chunks::ROWS
+            )));
+        }
         let begun = time.map(|time| (Instant::now(), time));
         let table = turn.prepare(|| self.read(request)).map_err(TaskError::Sent)?;
         let until = begun.map(|(begun, time)| {
@@ -198,7 +207,7 @@ impl TableHandler {
             rows.ok_or_else(|| TaskError::Sent(format!("the table has no rows after the first {skip}")))?;
         let rows = &rows[..rows.len().min(count.unwrap_or(usize::MAX))];
         let (mut response, mut done) = (Response::new(&self.outputs, request.filter), 0);
-        for chunk in rows.chunks(self.inputs.chunk_rows) {
+        for chunk in rows.chunks(chunk_rows.unwrap_or(rows.len())) {
             let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk, turn))?;
             turn.finish(|| response.append(chunk, &outputs))?;
             done += chunk.len();

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use lineside_node_repository::{
     Signature, clipped,
-    scan::ScannedModel,
-    settings::{DeclaredTensors, Folder, SettingError, Settings, effective::to_toml},
+    scan::{GraphAnalysis, ScannedModel},
+    settings::{BatchingMode, DeclaredTensors, Folder, SettingError, Settings, effective::to_toml},
 };
 use lineside_node_runtime::backend::Session;
 use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, Tensor};
@@ -38,6 +38,8 @@ pub struct Tasks {
     pub(crate) is_released_export: bool,
     /// See [`Self::with_batch_size`].
     batch_size: u64,
+    /// See [`Self::with_independent_rows`].
+    has_independent_rows: bool,
 }
 
 /// A request that fits its model.
@@ -60,8 +62,12 @@ impl Tasks {
         folder: &Folder,
         graph: &ScannedModel,
     ) -> Result<Self, SettingError> {
+        Self::load(settings, ModelContext { signature, folder, graph, analysis: &GraphAnalysis::default() })
+    }
+
+    pub(crate) fn load(settings: &Settings, fit: ModelContext<'_>) -> Result<Self, SettingError> {
         check_sections(settings)?;
-        let fit = ModelContext { signature, folder, graph };
+        let ModelContext { signature, graph, .. } = fit;
         let limits = ShapeLimits::new(&settings.limits, signature.inputs.iter()).of_rows(settings.rows_max());
         let labels = fit.labels(settings.declared.as_ref())?;
         let mut tensors = signature.inputs.iter().chain(&signature.outputs);
@@ -78,10 +84,25 @@ impl Tasks {
             rejection: String::new(),
             is_released_export,
             batch_size: 1,
+            has_independent_rows: !graph.is_dynamically_quantized
+                || settings.batching.mode == BatchingMode::On,
         })
     }
 
-    /// Lets up to so many crops share a run. Only for a model whose rows were found to be independent.
+    /// Sets whether rows may be joined and cut. If not, a table runs whole, and texts and crops singly.
+    ///
+    /// Until then they may, unless the graph is dynamically quantised, so that the probe can try a batch.
+    #[must_use]
+    pub fn with_independent_rows(self, has_independent_rows: bool) -> Self {
+        Self { has_independent_rows, ..self }
+    }
+
+    /// Whether it has a text task, whose makers batch it, and the probe has found nothing against that.
+    pub fn batches_texts(&self) -> bool {
+        self.loaded.iter().any(|own| own.handler.batches_texts())
+    }
+
+    /// Lets up to so many crops share a run. It applies only if rows are independent.
     #[must_use]
     pub fn with_batch_size(self, rows: u64) -> Self {
         Self { batch_size: rows.min(self.limits.rows_max()), ..self }
@@ -113,10 +134,11 @@ impl Tasks {
     /// # Errors
     /// The settings name what belongs to another model.
     pub fn probe(&mut self, session: &mut dyn Session) -> Result<Vec<String>, SettingError> {
-        let mut warnings = Vec::new();
+        let (mut warnings, mut turn) = (Vec::new(), TaskContext::new(session, &|| Ok(())));
+        turn.has_independent_rows = self.has_independent_rows;
         for LoadedTask { handler, .. } in &mut self.loaded {
             let handler = Arc::get_mut(handler).expect("no request is accepted before the model serves");
-            warnings.extend(handler.probe(&mut TaskContext::new(session, &|| Ok(())))?);
+            warnings.extend(handler.probe(&mut turn)?);
         }
         Ok(warnings)
     }
@@ -241,7 +263,10 @@ impl Tasks {
                 let outputs = turn.run(&fitting.inputs, &fitting.wanted, *rows)?;
                 turn.finish(|| self.classified(fitting, classes, outputs))
             }
-            Request::Task(TaskRequest(work)) => work(turn),
+            Request::Task(TaskRequest(work)) => {
+                turn.has_independent_rows = self.has_independent_rows;
+                work(turn)
+            }
         }
     }
 

@@ -104,9 +104,7 @@ impl TextModel {
             side: files.tokenizer.padding_side.filter(|_| pools).unwrap_or(Side::Right),
             first_position: files.first_position(),
         };
-        // Dynamic quantisation scales values by the largest of the batch, so a text would depend on its neighbours.
-        let is_alone = inputs.takes_one_text || model.graph.is_dynamically_quantized;
-        let batch_texts_max = if is_alone { 1 } else { BATCH_TEXTS_MAX };
+        let batch_texts_max = if inputs.takes_one_text { 1 } else { BATCH_TEXTS_MAX };
         Ok(Self { tokenizer, output, inputs, padding, batch_texts_max, keys })
     }
 
@@ -150,6 +148,10 @@ impl TextModel {
         Ok(())
     }
 
+    pub(crate) const fn takes_batches(&self) -> bool {
+        self.batch_texts_max > 1
+    }
+
     fn batch_limits(&self, turn: &TaskContext<'_>) -> BatchLimits {
         let is_on_cpu = turn.session.is_on_cpu();
         let padding = match self.inputs.length {
@@ -162,7 +164,8 @@ impl TextModel {
         let cpu_tokens =
             if turn.session.expects_part() { LINE_BATCH_TOKENS_MAX } else { CPU_BATCH_TOKENS_MAX };
         let tokens = if is_on_cpu { cpu_tokens } else { BATCH_TOKENS_MAX };
-        BatchLimits { texts: self.batch_texts_max, tokens, padding }
+        let texts = if turn.has_independent_rows { self.batch_texts_max } else { 1 };
+        BatchLimits { texts, tokens, padding }
     }
 
     /// Checks that the model knows the tokenizer's tokens, and that a text gives the same output alone and in a batch.
@@ -180,7 +183,7 @@ impl TextModel {
             return Ok(Vec::new());
         };
         let mut warnings = Vec::from_iter(self.probe_vocabulary(turn)?);
-        if self.batch_texts_max > 1
+        if self.takes_batches()
             && let Ok(together) = self.outputs(&texts, turn)
             && one.iter().chain(&other).zip(&together).any(|(a, b)| distance(a, b) > DISTANCE_MAX)
         {

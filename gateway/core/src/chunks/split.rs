@@ -21,10 +21,8 @@ const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// Raw tensors run whole up to this many chunks, since joining their outputs copies them.
 const WHOLE_CHUNKS_MAX: usize = 8;
 
-/// The first chunk of raw tensors is as large as this many of the smallest, and has at least [`FIRST_ROWS_MIN`] rows:
-/// its check finds rows that depend on each other only within it.
-const FIRST_CHUNKS: usize = 4;
-const FIRST_ROWS_MIN: usize = 8;
+/// Fewer rows of raw tensors run whole, on the idle cores of one node.
+const SPLIT_ROWS_MIN: usize = 16;
 
 /// A node's limits on a request of texts. One beyond them is sent whole, so that the node rejects it.
 const TEXTS_MAX: usize = 2048;
@@ -56,12 +54,16 @@ impl Kind {
     /// `None` unless the node that describes `model` allows chunks for this task.
     pub(super) fn of(model: &ModelInfo, task: Option<Task>) -> Option<Self> {
         let engine = model.engine.as_deref()?;
-        let Some(task) = task else { return chunks::tensor_bytes(engine).map(|_| Self::Tensors) };
+        // A node of 0.5.0 allows chunks of tensors and tables without a proof that their rows are independent.
+        let is_trusted = chunks::independent_rows(engine).is_some();
+        let Some(task) = task else {
+            return chunks::tensor_bytes(engine).filter(|_| is_trusted).map(|_| Self::Tensors);
+        };
         match TaskSpec::of(model, task).filter(|_| chunks::allows_task(engine))?.section {
             TaskInfo::EMBED => Some(Self::Embed),
             TaskInfo::CLASSIFY => Some(Self::Classify),
             TaskInfo::RERANK => Some(Self::Rerank),
-            TaskInfo::TABLE => Some(Self::Table),
+            TaskInfo::TABLE if is_trusted => Some(Self::Table),
             _ => None,
         }
     }
@@ -80,7 +82,7 @@ pub(super) struct Chunk {
     pub(super) call: InferCall,
     pub(super) rows: Range<usize>,
     /// The input bytes of these rows.
-    pub(super) bytes: usize,
+    bytes: usize,
 }
 
 /// The most that a chunk holds. Both count: short texts cost by their number, and long ones by their length.
@@ -153,20 +155,18 @@ impl Splitter {
             Kind::Table => (Source::Table, 1),
         };
         let is_large = match kind {
-            Kind::Tensors => rows >= 2 * FIRST_ROWS_MIN,
+            Kind::Tensors => rows >= SPLIT_ROWS_MIN,
             Kind::Table => bytes > WHOLE_BYTES_MAX,
             Kind::Embed | Kind::Classify | Kind::Rerank => {
                 (2..=TEXTS_MAX).contains(&rows) && (rows > WHOLE_TEXTS_MAX || bytes > WHOLE_BYTES_MAX)
             }
         };
-        let (size, size_min) = if kind == Kind::Tensors {
-            let rows = rows.saturating_mul(tensor_bytes) / bytes;
-            let first = Size { rows: (FIRST_CHUNKS * rows).max(FIRST_ROWS_MIN), bytes };
-            (first, Size { rows, bytes: tensor_bytes })
+        let size = if kind == Kind::Tensors {
+            Size { rows: rows.saturating_mul(tensor_bytes) / bytes, bytes: tensor_bytes }
         } else {
-            (FIRST_TEXTS, FIRST_TEXTS)
+            FIRST_TEXTS
         };
-        is_large.then_some(Self { kind, ranking, call, source, rest: 0..rows, size, size_min })
+        is_large.then_some(Self { kind, ranking, call, source, rest: 0..rows, size, size_min: size })
     }
 
     /// Sends all further chunks to this version.
@@ -309,7 +309,7 @@ fn number(parameter: &Parameter) -> Option<f32> {
 }
 
 /// Returns the length of the first `rows` rows in `bytes`, the end of a tensor that was checked against `whole`.
-pub(super) fn row_bytes(whole: &TensorHeader, bytes: &[u8], rows: usize) -> usize {
+fn row_bytes(whole: &TensorHeader, bytes: &[u8], rows: usize) -> usize {
     let elements = rows * whole.shape[1..].iter().product::<u64>() as usize;
     let skip_element = |at: usize, _| {
         let length = bytes[at..].first_chunk().map_or(0, |length| u32::from_le_bytes(*length));

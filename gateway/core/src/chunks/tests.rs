@@ -46,6 +46,7 @@ impl Nodes {
         let task = TaskInfo { section: section.to_owned(), output, settings, ..TaskInfo::default() };
         let mut engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
         chunks::allow(&mut engine, true, Some(1024));
+        chunks::set_independent_rows(&mut engine, true);
         let model = ModelInfo {
             tasks: vec![if section == TaskInfo::EMBED { Task::Embed } else { Task::Predict }],
             engine: Some(Box::new(engine)),
@@ -345,47 +346,44 @@ async fn outputs_without_a_row_for_each_input_come_from_a_whole_run() {
     let nodes =
         Nodes::embedding(0, |_, call, reply| Ok(predicting(reply, &json!(call.params.inputs[0].shape))));
     let reply = infer(&nodes, &numbers(), LIMIT).await.unwrap();
-    assert_eq!((json_of(&reply), nodes.rows()), (json!([100, 25]), vec![40, 100]));
+    assert_eq!((json_of(&reply), nodes.rows().pop()), (json!([100, 25]), Some(100)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn raw_tensors_are_split_only_if_their_rows_give_the_same_apart() {
-    let (nodes, call) = (Nodes::embedding(10, |_, _, reply| Ok(reply)), numbers());
-    assert_echoes(&infer(&nodes, &call, LIMIT).await.unwrap(), &call);
-    assert_eq!(nodes.rows(), [40, 2, 10, 10, 10, 10, 10, 10]);
-
-    // Each takes its values from 30 rows away, which a node's check at load does not see.
-    let looks_back: Script = |_, _, mut reply| {
-        let mut bytes = reply.payload.to_vec();
-        if let Some(rest) = bytes.len().checked_sub(3000) {
-            bytes.copy_within(..rest, 3000);
-        }
-        reply.payload = bytes.into();
-        Ok(reply)
-    };
-    let looks_ahead: Script = |_, _, mut reply| {
-        let mut bytes = reply.payload.to_vec();
-        if bytes.len() > 3000 {
-            bytes.copy_within(3000.., 0);
-        }
-        reply.payload = bytes.into();
-        Ok(reply)
-    };
-    for script in [looks_back, looks_ahead] {
-        let nodes = Nodes::embedding(10, script);
-        let reply = infer(&nodes, &call, LIMIT).await.unwrap();
-        assert_eq!(reply.payload, script(0, &call, echo(&call)).unwrap().payload);
-        assert_eq!(nodes.rows(), [40, 2, 100]);
+async fn raw_tensors_of_any_type_are_split() {
+    let labels = Tensor::new("x", Datatype::Uint8, vec![100, 100], vec![0_u8; 10_000].into()).unwrap();
+    for call in [numbers(), call(None, &[labels])] {
+        let nodes = Nodes::embedding(10, |_, _, reply| Ok(reply));
+        assert_echoes(&infer(&nodes, &call, LIMIT).await.unwrap(), &call);
+        assert_eq!(nodes.rows(), [10; 10]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn labels_alone_and_sequences_are_not_split() {
-    let nodes = Nodes::embedding(10, |_, _, reply| Ok(reply));
-    let labels = Tensor::new("x", Datatype::Uint8, vec![100, 100], vec![0_u8; 10_000].into()).unwrap();
-    infer(&nodes, &call(None, &[labels]), LIMIT).await.unwrap();
-    assert_eq!(nodes.rows(), [40, 100]);
+async fn only_texts_are_split_on_the_word_of_a_node_without_proofs() {
+    let table = document(&json!(vec![[1.5, 2.5]; 5000]));
+    for (section, call, is_split) in [
+        (TaskInfo::EMBED, texts(200), true),
+        (TaskInfo::EMBED, numbers(), false),
+        (TaskInfo::TABLE, table, false),
+    ] {
+        let mut nodes = Nodes::new(section, 0, |_, _, reply| Ok(reply));
+        nodes.models[1]
+            .engine
+            .as_mut()
+            .unwrap()
+            .declared
+            .parameters
+            .remove("lineside.independent_rows")
+            .unwrap();
+        let nodes = Arc::new(nodes);
+        infer(&nodes, &call, LIMIT).await.unwrap();
+        assert_eq!(nodes.calls.lock().unwrap()[0].params != call.params, is_split, "{section}");
+    }
+}
 
+#[tokio::test(start_paused = true)]
+async fn sequences_are_not_split() {
     let mut call = numbers();
     assert!(is_large(&call));
     call.context.session = Some("7".to_owned());

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use lineside_node_repository::settings::Optimization;
+use lineside_node_repository::{
+    scan::{GraphAnalysis, ScanError, ScannedModel, analyze},
+    settings::{ModelLimits, Optimization},
+};
 use ort::session::builder::{GraphOptimizationLevel, SessionBuilder};
 use tracing::debug;
 
@@ -20,6 +23,14 @@ use super::{
 };
 
 impl Backend for OnnxRuntime {
+    fn analyze(
+        &self,
+        model: &Path,
+        limits: &ModelLimits,
+    ) -> Result<(ScannedModel, GraphAnalysis), ScanError> {
+        analyze(model, limits)
+    }
+
     fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         guarded(|| self.opened(model, options)).unwrap_or_else(|panic| Err(OpenError::Panicked(panic)))
     }

@@ -57,7 +57,7 @@ pub(super) fn tensor(spec: &TensorSpec, value: DynValue, inputs: &[Tensor]) -> R
     Ok(Tensor::new(spec.name.clone(), spec.datatype, shape, bytes)?)
 }
 
-/// The scores of each row, in the order of their labels: what the model has before its last node, ZipMap.
+/// The scores of each row, sorted by label, which need not be their order before ZipMap.
 fn scores(spec: &TensorSpec, value: &DynValue) -> Result<Tensor, RunError> {
     let rows = value.try_extract_sequence::<DynMapValueType>()?;
     let rows = rows.iter().map(|row| match row.dtype() {

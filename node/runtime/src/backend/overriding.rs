@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use lineside_node_repository::settings::{Execution, Precision};
+use lineside_node_repository::{
+    scan::{GraphAnalysis, ScanError, ScannedModel},
+    settings::{Execution, ModelLimits, Precision},
+};
 
 use super::{
     Backend, OnnxRuntime, OpenError, OpenedSessions, Options,
@@ -22,6 +25,14 @@ pub struct ExecutionOverride {
 pub struct Overriding(pub OnnxRuntime, pub ExecutionOverride);
 
 impl Backend for Overriding {
+    fn analyze(
+        &self,
+        model: &Path,
+        limits: &ModelLimits,
+    ) -> Result<(ScannedModel, GraphAnalysis), ScanError> {
+        self.0.analyze(model, limits)
+    }
+
     fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         let Self(runtime, wanted) = self;
         if wanted.model.as_ref().is_some_and(|name| *name != options.name) {

@@ -12,8 +12,8 @@ pub(super) fn notes(session: &ort::session::Session) -> Vec<String> {
     wrapped
         .map(|outlet| {
             format!(
-                "the output {:?} is a list of scores by label (ZipMap): it is given as rows of scores, in the order of the \
-                 labels",
+                "the output {:?} is a list of scores by label (ZipMap): it is given as rows of scores, sorted by label: \
+                 numbers ascending, names by their UTF-8 bytes",
                 outlet.name()
             )
         })

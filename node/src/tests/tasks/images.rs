@@ -230,7 +230,7 @@ async fn an_export_of_yolo_serves_pictures_without_any_settings() {
     let declared = |model: &str| fixture.state(model, 1).engine.unwrap().declared;
     let own = r#"{"end2end":"True","names":"{0: 'scratch', 1: 'dent'}","stride":"32","task":"detect"}"#;
     assert_eq!(declared("alone").parameters["metadata"], own);
-    assert!(declared("said").is_empty());
+    assert!(!declared("said").parameters.contains_key("metadata"));
     for model in ["alone", "judged", "said"] {
         let told = prediction(&fixture.send(Request::of(model).image(&file)).await.unwrap());
         let boxes = told["boxes"].as_array().unwrap();

@@ -89,7 +89,8 @@ impl Classify {
         (self.max_tokens, self.truncation_side, self.lowercase) =
             self.text().completed(model, &files, origins)?;
         origins.fill(KEYS.output, &mut self.output, implied::logits(model).map(str::to_owned), "the graph");
-        let shape = &model.signature.outputs[model.output(self.output.as_deref(), KEYS.output)?].shape;
+        let output = model.output(self.output.as_deref(), KEYS.output)?;
+        let shape = &model.signature.outputs[output].shape;
         let is_tagger = architecture.ends_with(TOKEN_HEAD);
         let has_head = is_tagger || architecture.ends_with(SEQUENCE_HEAD);
         origins.fill("classify.entities", &mut self.entities, has_head.then_some(is_tagger), CONFIG_FILE);
@@ -97,6 +98,12 @@ impl Classify {
         if self.labels.is_none() {
             let stated = Some(files.config.labels(LABELS)?).filter(|labels| !labels.is_empty());
             origins.fill(LABELS, &mut self.labels, stated, CONFIG_FILE);
+            origins.fill(
+                LABELS,
+                &mut self.labels,
+                model.classes(output).map(|it| it.names.clone()),
+                "the graph",
+            );
             // Transformers leaves out its default labels, which are two.
             let count = width(shape).unwrap_or(2).min(LABELS_MAX);
             let numbered = has_head.then(|| (0..count).map(|index| format!("LABEL_{index}")).collect());

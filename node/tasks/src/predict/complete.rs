@@ -7,7 +7,7 @@ use super::{
     anomaly, detection,
     input::Input,
     settings::{BoxForm, Coordinates, Predict, Resize},
-    sources::{self, GRAPH, Source},
+    sources::{self, GRAPH, Source, image_metadata},
     validate::validate,
 };
 use crate::{fitting::ModelContext, origins::Origins, scores::Activation};
@@ -55,6 +55,8 @@ pub(super) fn complete(
             origins.record("predict.labels", source.origin);
         }
     }
+    image_metadata::fill(settings, model, origins)?;
+    find_classes(settings, model, origins);
     find_masks(settings, model, origins);
     validate(settings)?;
     input_defaults(settings, Input::new(settings, model)?, origins);
@@ -119,6 +121,20 @@ fn merge_outputs(settings: &mut Predict, source: &mut Source, origins: &mut Orig
     fill!(settings, source, origins: threshold, coordinates, clip, max_boxes, keypoints, rotated);
     if settings.boxes == form {
         fill!(settings, source, origins: nms);
+    }
+}
+
+/// A classifier without labels takes the graph's, unless those only repeat the indices.
+fn find_classes(settings: &mut Predict, model: ModelContext<'_>, origins: &mut Origins) {
+    let is_classifier = settings.boxes.is_none() && settings.embedding.is_none() && !settings.is_anomaly();
+    if is_classifier
+        && !settings.has_labels()
+        && let Ok(output) = model.output(settings.output.as_deref(), "predict.output")
+        && let Some(classes) = model.classes(output)
+        && classes.names.iter().enumerate().any(|(index, name)| *name != index.to_string())
+    {
+        settings.labels.clone_from(&classes.names);
+        origins.record("predict.labels", GRAPH);
     }
 }
 

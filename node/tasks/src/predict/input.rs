@@ -42,7 +42,7 @@ pub(super) struct Input {
     specs: Vec<TensorSpec>,
     /// The index of the one that takes the image.
     image: usize,
-    /// Whether several images can be the rows of one run, as far as the graph tells.
+    /// Whether several images can be the rows of one run, as far as the shapes tell.
     pub(super) has_rows: bool,
 }
 
@@ -70,10 +70,7 @@ impl Input {
         let geometry = geometry(settings, size, fixed, count * spec.datatype.width().unwrap_or(4))?;
         // Detectors are trained on OpenCV's resizing, classifiers on Pillow's.
         let filter = if settings.boxes.is_some() { Filter::Linear } else { Filter::Bilinear };
-        // Dynamic quantisation scales values by the largest of the batch, so a crop would depend on its neighbours.
-        let has_rows = spec.shape.len() == 4
-            && specs.iter().all(|spec| spec.shape.first() == Some(&-1))
-            && !model.graph.is_dynamically_quantized;
+        let has_rows = spec.shape.len() == 4 && specs.iter().all(|spec| spec.shape.first() == Some(&-1));
         Ok(Self {
             has_rows,
             geometry,

@@ -83,7 +83,8 @@ impl Predictor {
             self.taught.check_view([right - left, bottom - top]).map_err(TaskError::Sent)?;
         }
         let image = turn.prepare(|| all.image.at_depth(self.bit_depth)).map_err(TaskError::Sent)?;
-        let mut batch_size = if self.input.has_rows { all.batch_size } else { 1 };
+        let mut batch_size =
+            if self.input.has_rows && turn.has_independent_rows { all.batch_size } else { 1 };
         let mut documents = Vec::with_capacity(all.regions.len());
         let (mut bytes, max) = (0, Limits::default().payload_bytes_max);
         while documents.len() < all.regions.len() {

@@ -1,5 +1,6 @@
 //! What a model's own files say about images, as values of `[predict]`: one module for each maker.
 
+pub(super) mod image_metadata;
 mod preprocessor;
 mod signatures;
 mod timm;

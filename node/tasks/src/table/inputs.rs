@@ -22,8 +22,6 @@ const KEY: &str = "table.columns";
 #[derive(Debug)]
 pub(super) struct Inputs {
     pub(super) columns: Columns,
-    /// Rows in one run.
-    pub(super) chunk_rows: usize,
     /// Each input, and the columns that it takes.
     specs: Vec<(TensorSpec, Range<usize>)>,
 }
@@ -79,10 +77,15 @@ impl Inputs {
             _ if count == 0 => return Err(SettingError::new(KEY, "the model takes no columns")),
             _ => {}
         }
-        // Dynamic quantization would make a row's result depend on its neighbours.
-        let runs_alone = model.graph.is_dynamically_quantized || inputs.iter().any(|spec| spec.shape[0] == 1);
-        let chunk_rows = if runs_alone { 1 } else { CHUNK_ROWS_MAX.min(CHUNK_VALUES_MAX / count) };
-        Ok(Self { columns: Columns { types, names: settings.columns.clone() }, chunk_rows, specs })
+        Ok(Self { columns: Columns { types, names: settings.columns.clone() }, specs })
+    }
+
+    /// The rows of one run. `None` where a table must run whole.
+    pub(super) fn chunk_rows(&self, has_independent_rows: bool) -> Option<usize> {
+        if self.specs.iter().any(|(spec, _)| spec.shape[0] == 1) {
+            return Some(1);
+        }
+        has_independent_rows.then(|| CHUNK_ROWS_MAX.min(CHUNK_VALUES_MAX / self.columns.types.len()))
     }
 
     /// A row of ones, for the probe.

@@ -19,6 +19,7 @@ pub(crate) struct Table {
     pub(super) allow_missing: Option<bool>,
     pub(super) decimal: Option<Decimal>,
     pub(super) output: Option<String>,
+    pub(super) label_output: Option<String>,
     pub(super) labels: Option<Vec<String>>,
     pub(super) verdict: Option<VerdictSettings>,
 }
@@ -41,7 +42,9 @@ pub(super) fn sections(table: Option<&Table>) -> Vec<Section> {
     ]
 }
 
-fn table_rows(Table { columns, allow_missing, decimal, output, labels, verdict: _ }: &Table) -> Vec<Row> {
+fn table_rows(
+    Table { columns, allow_missing, decimal, output, label_output, labels, verdict: _ }: &Table,
+) -> Vec<Row> {
     vec![
         open(
             "columns",
@@ -72,11 +75,18 @@ fn table_rows(Table { columns, allow_missing, decimal, output, labels, verdict: 
             "The output with probabilities or values.",
         ),
         open(
+            "label_output",
+            written(label_output),
+            "the only one of integers or strings that repeats no input",
+            "\"label\"",
+            "The output with each row's class.",
+        ),
+        open(
             "labels",
             written(labels),
             "the graph's classes",
             "[\"good\", \"worn\"]",
-            "Class names, in the order of the graph's classes.",
+            "The graph's class names in any order, or new ones in its order.",
         ),
     ]
 }

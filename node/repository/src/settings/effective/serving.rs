@@ -128,8 +128,8 @@ fn batching(Batching { mode, max_size, max_delay, preferred_sizes }: &Batching) 
         row(
             "mode",
             mode,
-            "`\"auto\"` measures at load. `\"on\"` fails to load if the shapes prevent batching. `\"off\"` never \
-             batches.",
+            "`\"auto\"` batches independent rows where that is faster. `\"on\"` states that rows are independent, and \
+             batches or fails to load. `\"off\"` never joins or splits rows.",
         ),
         open(
             "max_size",

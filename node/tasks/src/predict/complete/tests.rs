@@ -69,7 +69,12 @@ impl Export {
             fs::write(home.path().join(name), content.to_string()).unwrap();
         }
         let folder = Folder::new(home.path(), &home.path().join("a.onnx"), Path::new("a.toml")).unwrap();
-        let model = ModelContext { signature: &self.signature, folder: &folder, graph: &self.graph };
+        let model = ModelContext {
+            signature: &self.signature,
+            folder: &folder,
+            graph: &self.graph,
+            analysis: &Default::default(),
+        };
         assert!(Predict::is_implied(model));
         let (mut settings, mut origins) = (toml::from_str::<Predict>(written).unwrap(), Origins::default());
         complete(&mut settings, model, &mut origins)?;

@@ -212,7 +212,12 @@ fn a_group_of_large_inputs_is_bounded_in_bytes() {
     let home = tempfile::tempdir().unwrap();
     let root = fs::canonicalize(home.path()).unwrap();
     let folder = Folder::new(&root, &root.join("model.onnx"), Path::new("model.toml")).unwrap();
-    let context = crate::ModelContext { signature: &model.signature, folder: &folder, graph: &model.graph };
+    let context = crate::ModelContext {
+        signature: &model.signature,
+        folder: &folder,
+        graph: &model.graph,
+        analysis: &Default::default(),
+    };
     let regions = [[0, 0, 640, 640]; 1000];
     assert_eq!(Predictor::new(&settings, context).unwrap().next_group(&regions, 1000).0.len(), 10);
 }

@@ -82,10 +82,15 @@ impl Model {
     fn load(&mut self, settings: &str) -> Result<TableHandler, String> {
         let home = tempfile::tempdir().unwrap();
         let folder = Folder::new(home.path(), &home.path().join("m.onnx"), Path::new("m.toml")).unwrap();
-        let model = ModelContext { signature: &self.signature, folder: &folder, graph: &self.graph };
+        let model = ModelContext {
+            signature: &self.signature,
+            folder: &folder,
+            graph: &self.graph,
+            analysis: &Default::default(),
+        };
         assert!(Table::is_implied(model));
         let mut table: Table = toml::from_str(settings).unwrap();
-        table.complete(model, &mut Origins::default()).unwrap();
+        table.complete(model, &mut Origins::default()).map_err(|wrong| wrong.reason)?;
         let parts = Inputs::new(&table, model).and_then(|inputs| Ok((inputs, Outputs::new(&table, model)?)));
         let (inputs, outputs) = parts.map_err(|wrong| wrong.reason)?;
         let mut handler = TableHandler { has_scores: true, inputs, outputs, decimal: table.decimal };
