@@ -20,6 +20,10 @@ def models(*names):
 @models(*COMPARED)
 def test_results_equal_the_makers(member, recipe):
     references.assert_equals_reference(member, recipe.reference)
+    # Without this they would be right, but slow.
+    if recipe.module in ("tables", "texts"):
+        finding = member.fetch(f"/v2/models/{recipe.name}/config").json()["parameters"]["batching"]["string_value"]
+        assert re.search("rows are independent, as|DynamicQuantizeLinear", finding), finding
 
 
 @models("minilm-quantized")

@@ -18,6 +18,7 @@ mod overload;
 mod pipelines;
 mod reload;
 mod rollouts;
+mod row_proof;
 mod safety;
 mod sequences;
 mod tasks;
