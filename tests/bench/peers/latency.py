@@ -75,8 +75,11 @@ class Caller:
         self.request, self.buffer = request, memoryview(bytearray(RESPONSE_BYTES_MAX))
 
     def __call__(self) -> memoryview:
-        """Returns the response's body, which the next call overwrites."""
         self.connection.sendall(self.request)
+        return self.response()
+
+    def response(self) -> memoryview:
+        """Returns the response's body, which the next one overwrites."""
         received = self.receive(0)
         while not (head := re.match(rb"(?s).*?\r\n\r\n", self.buffer[:received])):
             received = self.receive(received)
