@@ -48,6 +48,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
+    (MEMBER_LINKS, EVERYBODY),
     (MEMBER_HOLDINGS, EVERYBODY),
     // Beside admins only the member itself, by a command on its own machine: checked where it is served.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
@@ -144,6 +145,9 @@ pub const LOGIN_CREATE: &str = "login.create";
 
 /// Returns the use of CPU, memory and disk on the member that gets it.
 pub const MEMBER_RESOURCES: &str = "member.resources";
+
+/// Returns the links from the member that gets it to the others.
+pub const MEMBER_LINKS: &str = "member.links";
 
 /// Whether there is such a method at all.
 #[must_use]

@@ -13,14 +13,17 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::Destination;
+use crate::{Destination, link::Links};
 
 /// Capacity of the address map and of the failure map: twice a full cluster. The oldest entry is evicted first.
 const MEMBERS_MAX: usize = 512;
 
 /// The known addresses of peers. Clones share their state, so all endpoints of a process see the same results.
 #[derive(Clone, Debug, Default)]
-pub struct AddressBook(Arc<Mutex<Book>>);
+pub struct AddressBook {
+    book: Arc<Mutex<Book>>,
+    links: Arc<Links>,
+}
 
 #[derive(Debug, Default)]
 struct Book {
@@ -74,6 +77,12 @@ impl PeerAddresses {
 }
 
 impl AddressBook {
+    /// Returns the links to members, which the endpoints with this book share.
+    #[must_use]
+    pub const fn links(&self) -> &Arc<Links> {
+        &self.links
+    }
+
     /// Sets this member's own addresses, which are skipped when dialling peers: machines often use the same address on
     /// their separate camera networks.
     pub fn set_own(&self, own: &MemberState) {
@@ -179,7 +188,7 @@ impl AddressBook {
     }
 
     fn book(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,6 +9,7 @@ use lineside_wire::Limits;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
 use crate::AddressBook;
+pub use crate::sizes::{MTU_MAX, SHARED_STREAM_BYTES_MAX};
 
 /// The ALPN identifier of the mesh protocol.
 pub const ALPN: &[u8] = b"lineside/1";
@@ -18,9 +19,6 @@ pub const JOIN_ALPN: &[u8] = b"lineside-join/1";
 
 /// Maximum size of a gossip packet. It fits the 1,162 bytes that a datagram holds before path MTU discovery.
 pub const GOSSIP_BYTES_MAX: usize = 1100;
-
-/// Maximum size of a request on the shared stream. Larger ones get a dedicated stream, to avoid head-of-line blocking.
-pub const SHARED_STREAM_BYTES_MAX: usize = 16 << 10;
 
 /// Maximum pending responses per stream. Further requests are rejected as busy.
 pub(crate) const PENDING_RESPONSES_MAX: usize = 1024;
@@ -65,6 +63,9 @@ pub(crate) const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 /// A stream's flow-control window. It covers a LAN's bandwidth-delay product.
 const STREAM_WINDOW: u32 = 4 << 20;
 
+/// The stream window for model transfers. A sender is at most this far ahead of its reader, which can thus pace it.
+const PACED_STREAM_WINDOW: u32 = 128 << 10;
+
 /// A connection's flow-control window. It bounds the memory that a peer can pin.
 pub(crate) const CONNECTION_WINDOW: u32 = 32 << 20;
 /// The connection window before authentication: enough for a greeting or a join request. QUIC cannot revoke
@@ -74,15 +75,20 @@ const UNAUTHENTICATED_WINDOW: u32 = 64 << 10;
 /// Size of a connection's send and receive buffers for gossip datagrams.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// Upper bound of path MTU discovery, in bytes.
-///
-/// quinn sends 10 segments per system call, which must total less than 64 KiB. Above 6,500 the send fails silently and
-/// the path falls back to 1,200 bytes.
-pub const MTU_MAX: u16 = 6_500;
-
 /// Length of the initial connection id with which a client requests MTU discovery beyond 1,452 bytes. quinn's default
 /// is 20. The id carries this signal because the server must choose its transport config on the first packet.
 pub(crate) const LARGE_MTU_CID_BYTES: usize = 16;
+
+/// The length with which a client also requests [`Flow::Paced`]. Earlier releases give it the default config.
+pub(crate) const PACED_CID_BYTES: usize = 17;
+
+/// How far a connection's senders may be ahead of their readers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Free,
+    /// For model transfers.
+    Paced,
+}
 
 /// How long to wait for a connection's close reason, which becomes available just after its streams fail.
 pub(crate) const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(50);
@@ -219,7 +225,8 @@ impl MeshConfig {
     }
 
     /// Builds quinn's transport config, which clients and servers share.
-    pub(crate) fn transport(&self) -> Arc<TransportConfig> {
+    pub(crate) fn transport(&self, flow: Flow) -> Arc<TransportConfig> {
+        let stream_window = if flow == Flow::Paced { PACED_STREAM_WINDOW } else { STREAM_WINDOW };
         let mut transport = TransportConfig::default();
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(self.mtu_max.min(MTU_MAX));
@@ -231,7 +238,7 @@ impl MeshConfig {
             .keep_alive_interval(Some(self.timing.keep_alive))
             .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
-            .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
+            .stream_receive_window(VarInt::from_u32(stream_window))
             .receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW))
             .send_window(u64::from(CONNECTION_WINDOW))
             .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))

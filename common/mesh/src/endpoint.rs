@@ -15,8 +15,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::{
     BindError, JOIN_ALPN, MeshConfig,
     config::{
-        ALPN, INCOMING_BYTES_MAX, INCOMING_BYTES_TOTAL_MAX, INCOMING_MAX, LARGE_MTU_CID_BYTES, MTU_MAX,
-        SOCKET_BUFFER_BYTES,
+        ALPN, Flow, INCOMING_BYTES_MAX, INCOMING_BYTES_TOTAL_MAX, INCOMING_MAX, LARGE_MTU_CID_BYTES, MTU_MAX,
+        PACED_CID_BYTES, SOCKET_BUFFER_BYTES,
     },
     runtime::Runtime,
     socket,
@@ -93,7 +93,7 @@ pub(crate) fn server_config(
     let tls = QuicServerConfig::try_from(tls).map_err(|error| BindError::Settings(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls));
     server
-        .transport_config(config.transport())
+        .transport_config(config.transport(Flow::Free))
         // A member whose address changes is redialled.
         .migration(false)
         .max_incoming(INCOMING_MAX)
@@ -103,9 +103,13 @@ pub(crate) fn server_config(
 }
 
 /// Derives the server config for clients that request a large MTU.
-pub(crate) fn with_large_mtu(server: &quinn::ServerConfig, config: &MeshConfig) -> Arc<quinn::ServerConfig> {
+pub(crate) fn with_large_mtu(
+    server: &quinn::ServerConfig,
+    config: &MeshConfig,
+    flow: Flow,
+) -> Arc<quinn::ServerConfig> {
     let mut server = server.clone();
-    server.transport_config(config.with_large_mtu().transport());
+    server.transport_config(config.with_large_mtu().transport(flow));
     Arc::new(server)
 }
 
@@ -114,13 +118,15 @@ pub(crate) fn client_config(
     config: &MeshConfig,
     identity: &Identity,
     clock: &Clock,
+    flow: Flow,
 ) -> Result<quinn::ClientConfig, BindError> {
     let tls = QuicClientConfig::try_from(client_config_by(identity, clock, &[ALPN])?)
         .map_err(|error| BindError::Settings(error.to_string()))?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
-    client.transport_config(config.transport());
+    client.transport_config(config.transport(flow));
     if config.has_large_mtu() {
-        let id = || RandomConnectionIdGenerator::new(LARGE_MTU_CID_BYTES).generate_cid();
+        let length = if flow == Flow::Paced { PACED_CID_BYTES } else { LARGE_MTU_CID_BYTES };
+        let id = move || RandomConnectionIdGenerator::new(length).generate_cid();
         client.initial_dst_cid_provider(Arc::new(id));
     }
     Ok(client)

@@ -10,11 +10,12 @@ use lineside_wire::{
     AlignedBuffer, EncodedFrame, FRAME_HEAD_BYTES, Fault, FrameHead, FrameKind, InvalidFrame, Limits,
 };
 use quinn::{Chunk, ReadError, RecvStream, SendStream, WriteError};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::{
     budget::{CountedBytes, PayloadBudget},
     config::SHARED_STREAM_BYTES_MAX,
+    link::receiver::{Inflow, Receiver},
 };
 
 /// Maximum bytes per read.
@@ -56,6 +57,9 @@ pub(crate) struct FrameReader {
     budget: PayloadBudget,
     buffered: BytesMut,
     partial: Option<PartialFrame>,
+    inflow: Option<Inflow>,
+    /// When a paced reader goes on.
+    paused_until: Option<Instant>,
 }
 
 /// A frame whose document is complete, but whose payload may not be.
@@ -64,6 +68,8 @@ struct PartialFrame {
     kind: FrameKind,
     document: Bytes,
     payload: Payload,
+    /// Set for a large payload.
+    receiver: Option<Box<Receiver>>,
 }
 
 #[derive(Debug)]
@@ -109,12 +115,26 @@ impl PartialFrame {
 impl FrameReader {
     pub(crate) fn new(stream: RecvStream, limits: Limits, stall_timeout: Duration) -> Self {
         let budget = PayloadBudget::unbounded();
-        Self { stream, limits, stall_timeout, budget, buffered: BytesMut::new(), partial: None }
+        Self {
+            stream,
+            limits,
+            stall_timeout,
+            budget,
+            buffered: BytesMut::new(),
+            partial: None,
+            inflow: None,
+            paused_until: None,
+        }
     }
 
     /// Makes the reader discard payloads that exceed `budget`.
     pub(crate) fn with_budget(self, budget: PayloadBudget) -> Self {
         Self { budget, ..self }
+    }
+
+    /// Makes the reader report large payloads, and pace those of models.
+    pub(crate) fn with_inflow(self, inflow: Option<Inflow>) -> Self {
+        Self { inflow, ..self }
     }
 
     /// Returns the stream, and the bytes already read beyond the last frame.
@@ -137,6 +157,9 @@ impl FrameReader {
                 self.read_within_frame().await?.ok_or(FrameError::Truncated)?
             };
             let consumed = self.partial.as_mut().map_or(0, |partial| partial.payload.fill(&chunk.bytes));
+            if let Some(PartialFrame { receiver: Some(receiver), payload, .. }) = &mut self.partial {
+                self.paused_until = receiver.on_read(consumed, payload.missing() == 0);
+            }
             self.buffered.extend_from_slice(&chunk.bytes[consumed..]);
         }
     }
@@ -167,12 +190,17 @@ impl FrameReader {
         };
         let consumed = payload.fill(&self.buffered);
         self.buffered.advance(consumed);
-        self.partial = Some(PartialFrame { kind: head.kind, document, payload });
+        let inflow = self.inflow.as_ref().filter(|_| length > SHARED_STREAM_BYTES_MAX);
+        let receiver = inflow.map(|inflow| Receiver::new(inflow, head.kind, &document, length));
+        self.partial = Some(PartialFrame { kind: head.kind, document, payload, receiver });
         Ok(())
     }
 
     /// Reads more of an incomplete frame. Fails if no data arrives within the stall timeout.
     async fn read_within_frame(&mut self) -> Result<Option<Chunk>, FrameError> {
+        if let Some(until) = self.paused_until {
+            sleep_until(until).await;
+        }
         let mut read = pin!(self.stream.read_chunk(CHUNK_BYTES_MAX, true));
         // A chunk is one packet and has usually arrived already, so try without a timer first.
         let chunk = match poll_immediate(read.as_mut()).await {

@@ -59,6 +59,8 @@ fn serve_context() -> ServeContext {
         presence: Arc::new(Stub),
         greeted: AtomicBool::new(true),
         unwritten: ByteCount::default(),
+        link: Arc::default(),
+        inflow: None,
         budget: PayloadBudget::unbounded(),
         on_greeting: Box::new(|_| {}),
     }

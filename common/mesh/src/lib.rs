@@ -30,6 +30,8 @@
 //!
 //! - **Multiplexing.** Unlike in HTTP/3, requests of up to 16 KiB share one stream and are matched by id. Larger
 //!   requests, streaming responses and tunnels get a stream each, to avoid head-of-line blocking.
+//! - **Fair queueing.** Payloads over 16 KiB wait for their [`Link`], which orders them across connections, measures
+//!   its rate from their acknowledgements, and rejects what would be late. The receiver paces model transfers.
 //! - **Happy Eyeballs** (RFC 8305). A member's addresses are dialled 250 ms apart. They are ordered by past success
 //!   rather than by address family, and the losing dials are not cancelled.
 //! - **Single flight with exponential backoff.** Concurrent dials to one target are coalesced. The backoff has no
@@ -60,6 +62,7 @@ pub mod fuzzing;
 mod greeting;
 mod handshakes;
 mod items;
+mod link;
 mod mesh;
 mod panics;
 mod peer;
@@ -72,6 +75,7 @@ mod serve;
 mod service;
 mod shared_stream;
 mod signs;
+mod sizes;
 mod socket;
 mod table;
 #[cfg(feature = "testing")]
@@ -85,6 +89,7 @@ pub use config::{ALPN, GOSSIP_BYTES_MAX, JOIN_ALPN, MTU_MAX, MeshConfig, SHARED_
 pub use enrol::{Enrolment, Fingerprint, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired};
 pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};
+pub use link::{Demand, Forecast, Link, LinkReport, LinkStatistics, Links, sender::Transfer};
 pub use mesh::{ConnectionInfo, Mesh, Met, Path};
 pub use presence::Presence;
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};

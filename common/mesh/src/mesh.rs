@@ -16,7 +16,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, future::join_all};
 use lineside_certs::{Credentials, PeerIdentity};
-use lineside_wire::{Greeting, NodeId};
+use lineside_wire::{Greeting, NodeId, method};
 use quinn::{Endpoint, VarInt};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::{
@@ -29,10 +29,11 @@ use crate::{
     AddressBook, BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig,
     Outbound, Reply, Service, Tunnel,
     budget::PayloadBudgets,
-    config::SHARED_STREAM_BYTES_MAX,
+    config::{Flow, SHARED_STREAM_BYTES_MAX},
     dial::Dials,
     endpoint,
     items::ItemReader,
+    link::{Demand, sender::Transfer},
     peer::{Peer, PeerContext},
     presence::Presence,
     sentinel_timer,
@@ -72,6 +73,8 @@ pub(crate) struct Inner {
     pub(crate) revoked_serial: ArcSwapOption<String>,
     /// The endpoint for calls over 16 KiB.
     pub(crate) large: SecondaryEndpoint,
+    /// The endpoint for model transfers.
+    paced: SecondaryEndpoint,
     /// The endpoint for tunnels.
     pub(crate) tunnels: SecondaryEndpoint,
     /// Serialises reloads, so that a stale TLS config cannot overwrite a newer one.
@@ -129,14 +132,24 @@ impl Mesh {
         presence: Arc<dyn Presence>,
         service: Arc<dyn Service>,
     ) -> Result<Self, BindError> {
-        let credentials = credentials.into();
+        Self::open(config, Flow::Free, credentials.into(), presence, service)
+    }
+
+    fn open(
+        config: MeshConfig,
+        flow: Flow,
+        credentials: Credentials,
+        presence: Arc<dyn Presence>,
+        service: Arc<dyn Service>,
+    ) -> Result<Self, BindError> {
         let changes = credentials.changes();
-        let dial_config = DialConfig::new(&config, &credentials)?;
+        let dial_config = DialConfig::new(&config, &credentials, flow)?;
         let server = match config.listen {
             Some(_) => Some(endpoint::server_config(&config, &credentials, None)?),
             None => None,
         };
-        let large_mtu_config = server.as_ref().map(|server| endpoint::with_large_mtu(server, &config));
+        let large_mtu_config =
+            server.as_ref().map(|server| endpoint::with_large_mtu(server, &config, Flow::Free));
         let (endpoint, socket) = endpoint::open(&config, &credentials, server)?;
         let config = Arc::new(config);
         let budgets = PayloadBudgets::default();
@@ -144,7 +157,7 @@ impl Mesh {
         let listens = config.listen.is_some();
         let mesh = Self(Arc::new(Inner {
             endpoint,
-            context: PeerContext { config, credentials, presence, service, budgets },
+            context: PeerContext { config, credentials, presence, service, budgets, flow },
             table: Table::default(),
             tasks: TaskTracker::new(),
             dials: Dials::default(),
@@ -154,6 +167,7 @@ impl Mesh {
             enrolment: watch::Sender::new(None),
             revoked_serial: ArcSwapOption::empty(),
             large: SecondaryEndpoint::default(),
+            paced: SecondaryEndpoint::default(),
             tunnels: SecondaryEndpoint::default(),
             reload_lock: Mutex::new(()),
             _cancel_on_drop: closing.clone().drop_guard(),
@@ -205,14 +219,45 @@ impl Mesh {
         to: Destination,
         call: Outbound<P>,
     ) -> Result<Reply, CallFailure> {
-        let is_large = SHARED_STREAM_BYTES_MAX < call.payload.length();
         // Cold paths are boxed, here and below, to keep this future small: callers move it.
-        let peer = if is_large && self.0.context.config.large_apart {
-            Box::pin(self.peer_for_large(to)).await?
+        if SHARED_STREAM_BYTES_MAX < call.payload.length() {
+            return Box::pin(self.call_large(to, call)).await;
+        }
+        self.peer(to).await?.call(call).await
+    }
+
+    async fn call_large<P: serde::Serialize>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+    ) -> Result<Reply, CallFailure> {
+        // Its receiver sets the pace, so in the link's queue it would only hold up others.
+        if flow_of(call.method) == Flow::Paced {
+            return self.peer_for_large(to, Flow::Paced).await?.call(call).await;
+        }
+        let demand = Demand { bytes: call.payload.length(), ..Demand::default() };
+        self.call_queued(to, call, Transfer::new(demand)).await
+    }
+
+    /// Makes a call with a large payload or response, in the order that `transfer` gets on the peer's link.
+    ///
+    /// # Errors
+    /// Those of [`Mesh::call`]. A call that the link rejects fails as busy, unsent.
+    pub async fn call_queued<P: serde::Serialize>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+        transfer: Arc<Transfer>,
+    ) -> Result<Reply, CallFailure> {
+        // A peer of an earlier release sends large responses on the other connection's shared stream, where they block
+        // no small call. A part must not wait behind them there.
+        let is_apart = transfer.demand.has_large_payload() || !transfer.demand.is_line;
+        let peer = if is_apart && self.0.context.config.large_apart {
+            self.peer_for_large(to, Flow::Free).await?
         } else {
             self.peer(to).await?
         };
-        peer.call(call).await
+        peer.call_queued(call, transfer).await
     }
 
     /// Sends a notification, dialling if necessary. Returns once it is queued, so it may still be lost with the
@@ -253,7 +298,8 @@ impl Mesh {
         call: Outbound<P>,
     ) -> impl Stream<Item = Result<Item, CallFailure>> + Send + use<P> {
         let mesh = self.clone();
-        let items = async move { mesh.peer_for_large(to).await?.call_streaming(call).await };
+        let items =
+            async move { mesh.peer_for_large(to, flow_of(call.method)).await?.call_streaming(call).await };
         items.map_ok(ItemReader::into_stream).try_flatten_stream()
     }
 
@@ -270,7 +316,8 @@ impl Mesh {
         call: Outbound<P>,
     ) -> Result<Tunnel, CallFailure> {
         let context = &self.0.context;
-        let Some(secondary) = self.0.tunnels.get_or_open(context, context.config.for_tunnels()) else {
+        let Some(secondary) = self.0.tunnels.get_or_open(context, context.config.for_tunnels(), Flow::Free)
+        else {
             let reason = "cannot open another UDP socket".to_owned();
             let error = DialError::Unreachable { address: to.address, reason };
             return Err(CallFailure::Unreachable { node: to.node, error });
@@ -281,9 +328,10 @@ impl Mesh {
     }
 
     /// Returns the connection for large calls, falling back to the primary one if it cannot be established.
-    async fn peer_for_large(&self, to: Destination) -> Result<Arc<Peer>, CallFailure> {
+    async fn peer_for_large(&self, to: Destination, flow: Flow) -> Result<Arc<Peer>, CallFailure> {
+        let endpoint = if flow == Flow::Paced { &self.0.paced } else { &self.0.large };
         let context = &self.0.context;
-        if let Some(large) = self.0.large.get_or_open(context, context.config.for_large())
+        if let Some(large) = endpoint.get_or_open(context, context.config.for_large(), flow)
             && let Ok(peer) = large.peer(to).await
         {
             return Ok(peer);
@@ -433,7 +481,7 @@ impl Mesh {
 
     /// Returns the secondary endpoints that have been opened.
     fn secondaries(&self) -> impl Iterator<Item = &Self> {
-        [&self.0.large, &self.0.tunnels].into_iter().filter_map(SecondaryEndpoint::get)
+        [&self.0.large, &self.0.paced, &self.0.tunnels].into_iter().filter_map(SecondaryEndpoint::get)
     }
 
     async fn close(&self) {
@@ -450,4 +498,8 @@ impl Mesh {
             debug!("timed out waiting for connections to close");
         }
     }
+}
+
+fn flow_of(method: &str) -> Flow {
+    if matches!(method, method::MODELS_PUT | method::MODELS_PIECE) { Flow::Paced } else { Flow::Free }
 }

@@ -1,6 +1,7 @@
 //! One connection to a peer: its outgoing calls, and the driver that serves and monitors it.
 
 mod closed_port;
+mod queued;
 
 use std::{
     net::SocketAddr,
@@ -14,8 +15,9 @@ use std::{
 use bytes::Bytes;
 use lineside_certs::{Credentials, PeerIdentity, Refusal};
 use lineside_wire::{EncodedFrame, Fault, FaultCode, Greeting, RequestId};
-use quinn::{Connection, ConnectionError, SendStream, VarInt};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::{
+    sync::OnceCell,
     task::{JoinError, JoinSet},
     time::sleep,
 };
@@ -27,10 +29,11 @@ use crate::{
     address::canonical,
     budget::{ByteCount, PayloadBudgets},
     call::{Response, read_response},
-    config::{CONNECTION_WINDOW, SHARED_STREAM_BYTES_MAX, Timing},
+    config::{CONNECTION_WINDOW, Flow, SHARED_STREAM_BYTES_MAX, Timing},
     error::{CloseCode, close_for},
     frames::{FrameReader, oversize_fault, write_frame},
     items::ItemReader,
+    link::{Link, receiver::Inflow},
     panics,
     peer_certificate::peer_chain,
     port_probe::{self, Gone},
@@ -46,6 +49,11 @@ pub(crate) struct Peer {
     pub(crate) remote: SocketAddr,
     config: Arc<MeshConfig>,
     shared: SharedStream,
+    link: Arc<Link>,
+    /// Whether the peer queues its responses on a link of its own, once that was asked.
+    has_links: OnceCell<bool>,
+    /// What the responses to outgoing calls count as.
+    inflow: Option<Inflow>,
     /// The peer's greeting, set once the connection is established.
     greeting: OnceLock<Greeting>,
     /// Whether the connection is draining, because it is unused or a certificate expires soon.
@@ -117,6 +125,8 @@ pub(crate) struct PeerContext {
     pub(crate) presence: Arc<dyn Presence>,
     pub(crate) service: Arc<dyn Service>,
     pub(crate) budgets: PayloadBudgets,
+    /// Of the connections that the endpoint dials.
+    pub(crate) flow: Flow,
 }
 
 /// The callback for a valid `hello` from the peer.
@@ -140,7 +150,17 @@ impl Peer {
         let remote = canonical(connection.remote_address());
         connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW));
         let (send, recv) = connection.open_bi().await?;
+        let links = context.config.addresses.links();
+        // Programs on several machines may share a client's identity.
+        let link = if identity.role.is_member() { links.to(identity.node) } else { Arc::default() };
+        let inflow = match context.flow {
+            Flow::Free => Some(Inflow::Responses(Arc::clone(&link))),
+            Flow::Paced => is_remote(&connection).then(|| Inflow::Model(Arc::clone(links))),
+        };
         let peer = Arc::new(Self {
+            link,
+            has_links: OnceCell::new(),
+            inflow,
             identity,
             connection: connection.clone(),
             remote,
@@ -154,7 +174,7 @@ impl Peer {
             trusts_probes: AtomicBool::new(false),
         });
         let serve_context = peer.serve_context(context, on_greeting);
-        let responses = FrameReader::new(recv, context.config.limits, context.config.timing.progress);
+        let responses = peer.reader(recv);
         let this = Arc::clone(&peer);
         let fail_calls = FailCallsOnDrop(Arc::clone(&peer));
         let driver = async move {
@@ -240,6 +260,9 @@ impl Peer {
             // overtake the `hello` response, which is on another stream.
             greeted: AtomicBool::new(self.connection.side().is_client()),
             unwritten: ByteCount::default(),
+            link: Arc::clone(&self.link),
+            inflow: is_remote(&self.connection)
+                .then(|| Inflow::Requests(Arc::clone(context.config.addresses.links()))),
             budget: context.budgets.for_peer(&self.identity),
             on_greeting: Box::new(move |greeting| {
                 if let Some(peer) = weak.upgrade() {
@@ -365,6 +388,13 @@ impl Peer {
         } else {
             Box::pin(self.call_on_dedicated_stream(id, frame)).await
         };
+        self.outcome(response)
+    }
+
+    #[inline]
+    #[expect(clippy::result_large_err, reason = "it is the result of the public `Mesh::call`")]
+    fn outcome(&self, response: Result<Response, TransportError>) -> Result<Reply, CallFailure> {
+        let node = self.identity.node;
         match response {
             Ok(Response::Reply(reply)) => Ok(reply),
             Ok(Response::Fault(fault, report)) => Err(CallFailure::Fault { node, fault, report }),
@@ -448,16 +478,30 @@ impl Peer {
 
     /// Opens a dedicated stream and writes `request` to it.
     async fn open_stream(&self, request: EncodedFrame) -> Result<(SendStream, FrameReader), TransportError> {
-        let (mut send, recv) = self
-            .connection
-            .open_bi()
-            .await
-            .map_err(|error| TransportError { sent: false, reason: error.to_string() })?;
+        let (mut send, frames) = self.open_bi().await?;
         write_frame(&mut send, request)
             .await
             .map_err(|error| TransportError { sent: true, reason: error.to_string() })?;
-        Ok((send, FrameReader::new(recv, self.config.limits, self.config.timing.progress)))
+        Ok((send, frames))
     }
+
+    async fn open_bi(&self) -> Result<(SendStream, FrameReader), TransportError> {
+        let opened = self.connection.open_bi().await;
+        let (send, recv) =
+            opened.map_err(|error| TransportError { sent: false, reason: error.to_string() })?;
+        Ok((send, self.reader(recv)))
+    }
+
+    fn reader(&self, responses: RecvStream) -> FrameReader {
+        FrameReader::new(responses, self.config.limits, self.config.timing.progress)
+            .with_inflow(self.inflow.clone())
+    }
+}
+
+/// Returns whether the peer is on another machine, as far as the addresses tell.
+fn is_remote(connection: &Connection) -> bool {
+    let remote = connection.remote_address().ip().to_canonical();
+    !remote.is_loopback() && connection.local_ip().is_none_or(|local| local.to_canonical() != remote)
 }
 
 /// Finishes the send half after the request.
@@ -488,7 +532,9 @@ async fn serve_incoming(
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
-                Ok((send, recv)) => drop(tasks.spawn(Arc::clone(&serve_context).serve_stream(send, recv))),
+                Ok((send, recv)) => {
+                    tasks.spawn(Arc::clone(&serve_context).serve_stream(connection.clone(), send, recv));
+                }
                 Err(reason) => return reason,
             },
             packet = connection.read_datagram() => match packet {

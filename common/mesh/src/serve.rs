@@ -15,9 +15,9 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use lineside_certs::{PeerIdentity, roles};
 use lineside_wire::{
     CallContext, CancelParams, EncodedFrame, Fault, FaultCode, Greeting, Message, PayloadBuilder, RequestId,
-    Role, decode_part, method, shared_part,
+    Role, decode_part, line::LineParams, method, shared_part,
 };
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -28,10 +28,15 @@ use crate::{
     Cancelled, Incoming, MeshConfig, Presence, Responder, Served, Service, Tunnel,
     budget::{ByteCount, PayloadBudget},
     call::permission_denied,
-    config::PENDING_RESPONSES_MAX,
+    config::{PENDING_RESPONSES_MAX, SHARED_STREAM_BYTES_MAX},
     error::CloseCode,
     frames::{Frame, FrameError, FrameReader, gather},
     greeting,
+    link::{
+        Demand, Link,
+        receiver::Inflow,
+        sender::{Direction, Sender, Transfer},
+    },
     service::Outgoing,
 };
 
@@ -73,6 +78,10 @@ pub(crate) struct ServeContext {
     pub(crate) unwritten: ByteCount,
     /// The memory budget for the peer's request payloads.
     pub(crate) budget: PayloadBudget,
+    /// The link on which large responses wait.
+    pub(crate) link: Arc<Link>,
+    /// What the peer's requests count as.
+    pub(crate) inflow: Option<Inflow>,
     /// The callback for a valid `hello`.
     pub(crate) on_greeting: Box<dyn Fn(Greeting) + Send + Sync>,
 }
@@ -81,13 +90,20 @@ impl ServeContext {
     /// Serves a stream until the peer has finished it, every request has a response, and all handlers have completed.
     ///
     /// Pending calls are cancelled if the stream fails or the future is dropped.
-    pub(crate) async fn serve_stream(self: Arc<Self>, send: SendStream, recv: RecvStream) {
+    pub(crate) async fn serve_stream(
+        self: Arc<Self>,
+        connection: Connection,
+        send: SendStream,
+        recv: RecvStream,
+    ) {
         // The peer opened this stream, so it sends no responses on it.
         let limits = self.config.limits.without_answers();
-        let reader =
-            FrameReader::new(recv, limits, self.config.timing.progress).with_budget(self.budget.clone());
+        let reader = FrameReader::new(recv, limits, self.config.timing.progress)
+            .with_budget(self.budget.clone())
+            .with_inflow(self.inflow.clone());
         let (dispatcher, outgoing) = Dispatcher::new(self);
         StreamDriver {
+            connection,
             dispatcher,
             reader,
             send,
@@ -126,6 +142,7 @@ impl Drop for PendingCalls {
 
 /// Drives one incoming stream: its reads, writes and handler futures.
 struct StreamDriver {
+    connection: Connection,
     dispatcher: Dispatcher,
     reader: FrameReader,
     send: SendStream,
@@ -212,7 +229,10 @@ impl StreamDriver {
         if batch.is_empty() && self.dispatcher.immediate.is_empty() {
             return true;
         }
+        // Items bypass the link's queue, because their reader sets the pace.
+        let mut is_large = false;
         for response in batch.iter().filter(|outgoing| outgoing.item_permit.is_none()) {
+            is_large |= response.frame.len() > SHARED_STREAM_BYTES_MAX;
             self.dispatcher.pending.calls.remove(&response.id);
         }
         gather(
@@ -220,11 +240,26 @@ impl StreamDriver {
             &mut self.chunks,
         );
         self.dispatcher.immediate.clear();
-        let is_written = self.send.write_all_chunks(&mut self.chunks).await.is_ok();
+        let is_written = if is_large {
+            Box::pin(self.write_queued()).await
+        } else {
+            self.send.write_all_chunks(&mut self.chunks).await.is_ok()
+        };
         self.chunks.clear();
         // Item permits and byte counts are released only after the write, which provides the backpressure.
         batch.clear();
         is_written
+    }
+
+    /// Writes the chunks in their turn on the link. Returns `false` if the stream has failed.
+    async fn write_queued(&mut self) -> bool {
+        let chunks = std::mem::take(&mut self.chunks);
+        let bytes = chunks.iter().map(Bytes::len).sum();
+        let is_line = std::mem::take(&mut self.dispatcher.has_line_call);
+        let transfer = Transfer::new(Demand { bytes, is_line, ..Demand::default() });
+        let sender = Sender::begin(&self.dispatcher.connection.link, transfer, self.connection.min_rtt());
+        let mut sender = sender.await.expect("a transfer without a deadline is not rejected");
+        sender.write(&mut self.send, Direction::Response, chunks).await.is_ok()
     }
 }
 
@@ -235,6 +270,8 @@ pub(crate) struct Dispatcher {
     /// Responses that bypass the service: rejections and `hello`.
     immediate: Vec<EncodedFrame>,
     pending: PendingCalls,
+    /// Whether a call with line priority has come since the last large response. The next has that priority.
+    has_line_call: bool,
 }
 
 impl Dispatcher {
@@ -242,7 +279,7 @@ impl Dispatcher {
     pub(crate) fn new(connection: Arc<ServeContext>) -> (Self, mpsc::Receiver<Outgoing>) {
         let (responses, outgoing) = mpsc::channel(PENDING_RESPONSES_MAX);
         let pending = PendingCalls { calls: BTreeMap::new(), service: Arc::clone(&connection.service) };
-        (Self { connection, responses, immediate: Vec::new(), pending }, outgoing)
+        (Self { connection, responses, immediate: Vec::new(), pending, has_line_call: false }, outgoing)
     }
 
     /// Dispatches one frame, and returns the handler futures that the caller must drive.
@@ -296,6 +333,10 @@ impl Dispatcher {
                 let unwritten = self.connection.unwritten.clone();
                 let reply = Responder::for_request(id, permit, self.responses.clone(), limits, unwritten);
                 self.pending.calls.insert(id, reply.cancelled());
+                if context.is_line() && self.connection.peer.role.is_member() && LineParams::is_in(params) {
+                    self.has_line_call = true;
+                    self.connection.link.note_part();
+                }
                 let params = shared_part(&frame.document, params);
                 self.serve(method, context, params, frame.payload.clone(), reply)
             }

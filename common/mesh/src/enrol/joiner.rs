@@ -161,7 +161,7 @@ impl Joiner<'_> {
             .map_err(|error| JoinError::Local(error.to_string()))?;
         let tls = QuicClientConfig::try_from(tls).map_err(|error| JoinError::Local(error.to_string()))?;
         let mut client = quinn::ClientConfig::new(Arc::new(tls));
-        client.transport_config(MeshConfig::dialling().transport());
+        client.transport_config(MeshConfig::dialling().transport(crate::config::Flow::Free));
         let connecting = endpoint
             .connect_with(client, address, &join_server_name(authority))
             .map_err(|error| unreachable(error.to_string()))?;

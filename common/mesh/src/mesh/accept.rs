@@ -19,7 +19,8 @@ use tracing::{debug, error, warn};
 
 use crate::{
     CloseCode, JOIN_ALPN,
-    config::{CONNECTIONS_MAX, HANDSHAKES_BEFORE_RETRY, LARGE_MTU_CID_BYTES},
+    config::{CONNECTIONS_MAX, Flow, HANDSHAKES_BEFORE_RETRY, LARGE_MTU_CID_BYTES, PACED_CID_BYTES},
+    endpoint,
     enrol::JoinServer,
     error::{close_for, tls_alert},
     handshakes::{HandshakeGuard, Handshakes},
@@ -70,10 +71,12 @@ async fn accept(inner: Arc<Inner>) {
 async fn handshake(inner: Arc<Inner>, incoming: Incoming, guard: HandshakeGuard, admission: Arc<Admission>) {
     let remote = incoming.remote_address();
     let step_timeout = inner.context.config.timing.progress;
-    let wants_large_mtu = incoming.orig_dst_cid().len() == LARGE_MTU_CID_BYTES;
-    let accepted = match inner.large_mtu_config.load_full().filter(|_| wants_large_mtu) {
-        Some(config) => incoming.accept_with(config),
-        None => incoming.accept(),
+    let accepted = match (incoming.orig_dst_cid().len(), inner.large_mtu_config.load_full()) {
+        (LARGE_MTU_CID_BYTES, Some(server)) => incoming.accept_with(server),
+        (PACED_CID_BYTES, Some(server)) => {
+            incoming.accept_with(endpoint::with_large_mtu(&server, &inner.context.config, Flow::Paced))
+        }
+        _ => incoming.accept(),
     };
     let connecting = match accepted {
         Ok(connecting) => connecting,

@@ -1,4 +1,4 @@
-//! Separate endpoints for large calls and for tunnels, opened on first use.
+//! Separate endpoints for large calls, model transfers and tunnels, opened on first use.
 //!
 //! Large calls benefit from a large MTU, which lowers the throughput of small calls, since fewer of them then share a
 //! packet's cost. Tunnels are isolated so that their traffic cannot delay calls.
@@ -10,7 +10,7 @@ use lineside_certs::PeerIdentity;
 use lineside_wire::{Greeting, NodeId};
 use tracing::debug;
 
-use crate::{Mesh, MeshConfig, Presence, peer::PeerContext};
+use crate::{Mesh, MeshConfig, Presence, config::Flow, peer::PeerContext};
 
 /// A lazily opened endpoint. Holds `None` if opening it failed.
 #[derive(Default)]
@@ -18,11 +18,11 @@ pub(crate) struct SecondaryEndpoint(OnceLock<Option<Mesh>>);
 
 impl SecondaryEndpoint {
     /// Returns the endpoint, opening it with `config` on first use.
-    pub(crate) fn get_or_open(&self, context: &PeerContext, config: MeshConfig) -> Option<&Mesh> {
+    pub(crate) fn get_or_open(&self, context: &PeerContext, config: MeshConfig, flow: Flow) -> Option<&Mesh> {
         let open = || {
             let presence = Arc::new(SecondaryPresence(Arc::clone(&context.presence)));
             let service = Arc::clone(&context.service);
-            let mesh = Mesh::bind(config, context.credentials.clone(), presence, service);
+            let mesh = Mesh::open(config, flow, context.credentials.clone(), presence, service);
             mesh.inspect_err(|error| debug!(%error, "cannot open a secondary endpoint")).ok()
         };
         self.0.get_or_init(open).as_ref()

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
-use crate::{BindError, MeshConfig, endpoint, mesh::Inner};
+use crate::{BindError, MeshConfig, config::Flow, endpoint, mesh::Inner};
 
 /// Refresh interval of the certificates presented to joiners, which are valid for a day.
 const JOIN_CERTIFICATES_REFRESH: Duration = Duration::from_secs(3600);
@@ -26,9 +26,9 @@ pub(crate) struct DialConfig {
 }
 
 impl DialConfig {
-    pub(crate) fn new(config: &MeshConfig, credentials: &Credentials) -> Result<Self, BindError> {
+    pub(crate) fn new(config: &MeshConfig, credentials: &Credentials, flow: Flow) -> Result<Self, BindError> {
         let identity = credentials.identity();
-        Ok(Self { client: endpoint::client_config(config, &identity, credentials.clock())?, identity })
+        Ok(Self { client: endpoint::client_config(config, &identity, credentials.clock(), flow)?, identity })
     }
 }
 
@@ -38,7 +38,7 @@ impl Inner {
         let _guard = self.reload_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let config = &self.context.config;
         let credentials = &self.context.credentials;
-        match DialConfig::new(config, credentials) {
+        match DialConfig::new(config, credentials, self.context.flow) {
             Ok(dial_config) => self.dial_config.store(Arc::new(dial_config)),
             Err(error) => {
                 error!(%error, "the new identity cannot be used for outgoing connections; keeping the old \
@@ -52,7 +52,7 @@ impl Inner {
         let joining = enrolment.map(|enrolment| enrolment.certificates());
         match endpoint::server_config(config, credentials, joining.as_ref()) {
             Ok(server) => {
-                self.large_mtu_config.store(Some(endpoint::with_large_mtu(&server, config)));
+                self.large_mtu_config.store(Some(endpoint::with_large_mtu(&server, config, Flow::Free)));
                 self.endpoint.set_server_config(Some(server));
             }
             Err(error) => {

@@ -5,6 +5,7 @@ mod closed_port;
 mod dialling;
 mod hostile;
 mod items;
+mod links;
 mod silence;
 mod test_cluster;
 mod tunnels;

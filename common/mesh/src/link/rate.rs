@@ -1,0 +1,113 @@
+//! Measures a link's rate from the transfers that use it. Pure.
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::time::Instant;
+
+/// A sample ends after this much busy time, or [`SAMPLE_BYTES`]. It then spans many acknowledgements.
+const SAMPLE_TIME: Duration = Duration::from_millis(100);
+const SAMPLE_BYTES: u64 = 8 << 20;
+
+/// The samples that count. A busy link's new speed is known within a second.
+const SAMPLES_MAX: usize = 8;
+
+/// Fewer bytes measure the round trip rather than the rate.
+const FIRST_BYTES_MIN: u64 = 256 << 10;
+
+/// How long a rate is believed without a transfer. A link that is avoided for its rate is then tried again.
+pub(super) const FRESH_FOR: Duration = Duration::from_secs(30);
+
+/// A rate in bytes per second, above 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rate(pub(super) u64);
+
+impl Rate {
+    /// The payload rate of a 100 Mbit/s cable.
+    pub(super) const FAST_ETHERNET: Self = Self(11_750_000);
+    /// The payload rate of a 1 Gbit/s cable.
+    pub(super) const GIGABIT: Self = Self(117_500_000);
+
+    pub(super) const fn time_for(self, bytes: usize) -> Duration {
+        Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / self.0)
+    }
+
+    pub(super) fn bytes_in(self, time: Duration) -> usize {
+        (self.0 as f64 * time.as_secs_f64()) as usize
+    }
+}
+
+/// The delivery rate while the link is busy, as a trimmed mean: one pause or burst does not change it.
+#[derive(Debug, Default)]
+pub(super) struct RateMeter {
+    samples: VecDeque<Sample>,
+    current: Sample,
+    rate: Option<Rate>,
+    delivered_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sample {
+    bytes: u64,
+    time: Duration,
+}
+
+impl Sample {
+    fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, time: self.time + other.time }
+    }
+
+    fn rate(self) -> Rate {
+        Rate(((self.bytes as f64 / self.time.as_secs_f64().max(1e-6)) as u64).max(1))
+    }
+}
+
+impl RateMeter {
+    /// Records the delivery of bytes that were under way `since` then. Overlapping times count once.
+    pub(super) fn record(&mut self, bytes: usize, since: Instant, now: Instant) {
+        if !self.has_delivered_within(FRESH_FOR, now) {
+            self.samples.clear();
+            self.current = Sample::default();
+        }
+        let since = self.delivered_at.replace(now).map_or(since, |last| last.max(since));
+        self.current = self.current.plus(Sample { bytes: bytes as u64, time: now - since });
+        if self.current.time >= SAMPLE_TIME || self.current.bytes >= SAMPLE_BYTES {
+            self.samples.truncate(SAMPLES_MAX - 1);
+            self.samples.push_front(std::mem::take(&mut self.current));
+            // Two samples in a row at under half the rate are no pause: the link has become slower.
+            let is_slower = |sample: &Sample| self.rate.is_some_and(|rate| sample.rate().0 < rate.0 / 2);
+            if self.samples.iter().take(2).all(is_slower) {
+                self.samples.truncate(2);
+            }
+            self.rate = Some(self.trimmed_mean());
+        } else if self.samples.is_empty() && self.current.bytes >= FIRST_BYTES_MIN {
+            self.rate = Some(self.current.rate());
+        }
+    }
+
+    /// Returns the last measured rate, however old.
+    pub(super) const fn rate(&self) -> Option<Rate> {
+        self.rate
+    }
+
+    pub(super) fn fresh_rate(&self, now: Instant) -> Option<Rate> {
+        self.rate.filter(|_| self.has_delivered_within(FRESH_FOR, now))
+    }
+
+    pub(super) const fn delivered_at(&self) -> Option<Instant> {
+        self.delivered_at
+    }
+
+    pub(super) fn has_delivered_within(&self, time: Duration, now: Instant) -> bool {
+        self.delivered_at.is_some_and(|at| now < at + time)
+    }
+
+    fn trimmed_mean(&self) -> Rate {
+        let mut sorted = Vec::from(self.samples.clone());
+        sorted.sort_by_key(|sample| sample.rate());
+        let kept = match &sorted[..] {
+            [_slowest, middle @ .., _fastest] if !middle.is_empty() => middle,
+            all => all,
+        };
+        kept.iter().copied().fold(Sample::default(), Sample::plus).rate()
+    }
+}

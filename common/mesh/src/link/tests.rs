@@ -1,0 +1,280 @@
+//! The queue and the pacer on a simulated cable.
+
+use lineside_testing::seeds;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use super::{queue::Slice, rate::Rate, responses::Arrival, *};
+
+const IMAGE: usize = 5_000_000;
+const TENSOR: usize = 602_112;
+const TIMEOUT: Duration = Duration::from_secs(10);
+const STEP: Duration = Duration::from_micros(500);
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// A queue in front of a cable that delivers slices in order.
+struct Cable {
+    queue: Queue,
+    rate: Rate,
+    now: Instant,
+    on_the_way: VecDeque<(Instant, Slice)>,
+    deadlines: BTreeMap<Ticket, Instant>,
+    /// The slices of this transfer are kept back.
+    stalled: Option<(Ticket, Vec<Slice>)>,
+    granted: Vec<(Ticket, Instant)>,
+    delivered: Vec<Ticket>,
+    late: usize,
+    shed: Vec<Ticket>,
+}
+
+impl Cable {
+    fn unmeasured(rate: Rate) -> Self {
+        Self {
+            queue: Queue::default(),
+            rate,
+            now: Instant::now(),
+            on_the_way: VecDeque::new(),
+            deadlines: BTreeMap::new(),
+            stalled: None,
+            granted: Vec::new(),
+            delivered: Vec::new(),
+            late: 0,
+            shed: Vec::new(),
+        }
+    }
+
+    fn new(rate: Rate) -> Self {
+        let mut cable = Self::unmeasured(rate);
+        let first = cable.send(IMAGE, 0).unwrap();
+        cable.until_delivered(first);
+        cable.delivered.clear();
+        cable
+    }
+
+    fn offer(&mut self, demand: Demand, timeout: Duration) -> Option<Ticket> {
+        let demand = Demand { deadline: Some(self.now + timeout), ..demand };
+        let is_admitted = self.queue.forecast(&demand, self.now).late_by.is_none();
+        let ticket = is_admitted.then(|| self.queue.enqueue(demand, self.now))?;
+        self.deadlines.insert(ticket, self.now + timeout);
+        Some(ticket)
+    }
+
+    fn send(&mut self, bytes: usize, caller: u64) -> Option<Ticket> {
+        self.offer(Demand { bytes, caller, ..Demand::default() }, TIMEOUT)
+    }
+
+    fn part(&mut self) -> Ticket {
+        self.offer(Demand { bytes: 1_000_000, is_line: true, ..Demand::default() }, ms(500)).unwrap()
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        while let Some(&(_, slice)) = self.on_the_way.front().filter(|(at, _)| *at <= self.now) {
+            self.on_the_way.pop_front();
+            self.queue.acknowledge(slice, self.now);
+            if slice.is_last {
+                self.delivered.push(slice.ticket);
+                self.late += usize::from(self.deadlines[&slice.ticket] < self.now);
+            }
+        }
+        self.shed.extend(self.queue.sweep(self.now).into_iter().map(|(ticket, _)| ticket));
+        while let Some((ticket, decision)) = self.queue.poll(self.now) {
+            match (decision, &mut self.stalled) {
+                (Decision::Reject(_), _) => self.shed.push(ticket),
+                (Decision::Send(slice), Some((stalled, kept))) if *stalled == ticket => kept.push(slice),
+                (Decision::Send(slice), _) => {
+                    let start = self.on_the_way.back().map_or(self.now, |(at, _)| *at);
+                    self.on_the_way.push_back((start + self.rate.time_for(slice.bytes), slice));
+                    self.granted.push((ticket, self.now));
+                }
+            }
+        }
+    }
+
+    fn pass(&mut self, time: Duration) {
+        (0..time.as_micros() / STEP.as_micros()).for_each(|_| self.step());
+    }
+
+    fn until_delivered(&mut self, ticket: Ticket) -> Duration {
+        let start = self.now;
+        while !self.delivered.contains(&ticket) {
+            assert!(self.now < start + 6 * TIMEOUT, "it is never delivered");
+            self.step();
+        }
+        self.now - start
+    }
+
+    fn longest_silence(&self, of: Ticket) -> Duration {
+        let times: Vec<_> =
+            self.granted.iter().filter(|(ticket, _)| *ticket == of).map(|(_, at)| *at).collect();
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    }
+
+    /// Offers 1.5 times what the cable carries, and returns the share of it that was delivered.
+    fn overload(&mut self, time: Duration) -> f64 {
+        let (each, before, end) = (self.rate.time_for(TENSOR), self.delivered.len(), self.now + time);
+        while self.now < end {
+            self.offer(Demand { bytes: TENSOR, ..Demand::default() }, ms(2_000));
+            self.pass(each * 2 / 3);
+        }
+        (self.delivered.len() - before) as f64 * each.as_secs_f64() / time.as_secs_f64()
+    }
+}
+
+#[test]
+fn a_burst_is_delivered_in_order_and_what_does_not_fit_is_rejected_at_once() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    let admitted: Vec<_> = (0..32).filter_map(|_| cable.send(IMAGE, 0)).collect();
+    assert!(cable.until_delivered(admitted[0]) < ms(430));
+    cable.pass(TIMEOUT);
+    assert_eq!((admitted.len(), cable.late), (22, 0));
+    assert_eq!(cable.delivered, admitted);
+}
+
+#[test]
+fn a_burst_on_an_unmeasured_link_is_shed_before_it_times_out() {
+    let mut cable = Cable::unmeasured(Rate::FAST_ETHERNET);
+    assert!((0..32).all(|_| cable.send(IMAGE, 0).is_some()));
+    cable.pass(TIMEOUT);
+    assert_eq!((cable.delivered.len(), cable.shed.len(), cable.late), (23, 9, 0));
+}
+
+#[test]
+fn an_overloaded_link_stays_full_and_punctual_while_its_speed_changes() {
+    let mut cable = Cable::new(Rate::GIGABIT);
+    for rate in [Rate::GIGABIT, Rate::FAST_ETHERNET, Rate::GIGABIT] {
+        cable.rate = rate;
+        let late = cable.late;
+        let share = cable.overload(TIMEOUT);
+        assert!(share > 0.98 && cable.late - late <= 8, "{share}, {} late at {rate:?}", cable.late - late);
+        assert!(cable.queue.meter.rate().unwrap().0.abs_diff(rate.0) < rate.0 / 50);
+    }
+}
+
+#[test]
+fn callers_take_turns() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    let [a1, a2, a3, b1, b2] = [1, 1, 1, 2, 2].map(|caller| cable.send(IMAGE, caller).unwrap());
+    cable.until_delivered(a3);
+    assert_eq!(cable.delivered, [a1, b1, a2, b2, a3]);
+
+    while cable.send(IMAGE, 1).is_some() {}
+    assert!(cable.send(IMAGE, 2).is_some(), "one caller's flood does not shut out another");
+}
+
+#[test]
+fn a_part_and_a_small_call_overtake_a_transfer_that_has_begun() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    let first = cable.part();
+    let alone = cable.until_delivered(first);
+    let large = cable.send(IMAGE, 0).unwrap();
+    cable.pass(ms(50));
+    let (small, part) = (cable.send(100_000, 0).unwrap(), cable.part());
+    assert!(cable.until_delivered(part) < alone.mul_f64(1.2));
+    cable.until_delivered(large);
+    assert_eq!(cable.delivered, [first, part, small, large]);
+}
+
+#[test]
+fn an_overtaken_transfer_keeps_moving_and_no_part_is_rejected() {
+    let mut cable = Cable::new(Rate(1_175_000));
+    let large = cable.send(IMAGE, 0).unwrap();
+    cable.pass(ms(50));
+    (0..20).for_each(|_| _ = cable.part());
+    cable.until_delivered(large);
+    assert!(cable.longest_silence(large) < ms(1_100));
+    assert_eq!(cable.delivered.len(), 21);
+}
+
+#[test]
+fn a_stalled_transfer_holds_up_no_other_and_both_keep_moving_when_it_resumes() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    let [stalled, second, third] = [64_000_000, TENSOR, IMAGE].map(|bytes| cable.send(bytes, 0).unwrap());
+    cable.stalled = Some((stalled, Vec::new()));
+    assert!(cable.until_delivered(second) < ms(350));
+    for slice in cable.stalled.take().unwrap().1 {
+        cable.queue.acknowledge(slice, cable.now);
+    }
+    cable.until_delivered(third);
+    assert_eq!(cable.delivered, [second, stalled, third]);
+    assert!(cable.longest_silence(third) < ms(1_100));
+}
+
+#[test]
+fn an_idle_link_takes_any_request_which_corrects_its_rate() {
+    let mut cable = Cable::new(Rate(1_175_000));
+    cable.rate = Rate::GIGABIT;
+    let demand = Demand { bytes: 64_000_000, ..Demand::default() };
+    let first = cable.offer(demand, ms(3_000)).unwrap();
+    assert_eq!(cable.offer(demand, ms(3_000)), None);
+    cable.until_delivered(first);
+    assert!((0..3).all(|_| cable.offer(demand, ms(3_000)).is_some()));
+}
+
+#[test]
+fn an_old_rate_no_longer_repels_requests_but_still_repels_parts() {
+    let cable = Cable::new(Rate::FAST_ETHERNET);
+    let time = |is_line, after| {
+        let demand = Demand { bytes: IMAGE, is_line, ..Demand::default() };
+        cable.queue.forecast(&demand, cable.now + after).time.as_millis() / 10
+    };
+    assert_eq!([time(false, ms(0)), time(false, rate::FRESH_FOR), time(true, rate::FRESH_FOR)], [42, 4, 42]);
+}
+
+#[test]
+fn every_transfer_ends_and_none_is_rejected_after_it_has_begun() {
+    for seed in seeds(8) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut cable, mut open) = (Cable::unmeasured(Rate::FAST_ETHERNET), Vec::new());
+        for _ in 0..200 {
+            let bytes = (16 << 10) + (rng.random_range(1..4_000) << rng.random_range(0..10));
+            let (caller, is_line) = (rng.random_range(0..3), rng.random_bool(0.1));
+            let timeout = ms(rng.random_range(0..2_000));
+            open.extend(cable.offer(Demand { bytes, caller, is_line, ..Demand::default() }, timeout));
+            cable.pass(ms(rng.random_range(0..10)));
+            if rng.random_bool(0.1) && !open.is_empty() {
+                cable.queue.remove(open.swap_remove(rng.random_range(0..open.len())));
+            }
+        }
+        cable.pass(TIMEOUT);
+        assert!(
+            open.iter().all(|one| cable.delivered.contains(one) != cable.shed.contains(one)),
+            "seed {seed}"
+        );
+        assert!(cable.granted.iter().all(|(ticket, _)| !cable.shed.contains(ticket)), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_call_is_rejected_if_the_responses_ahead_of_its_own_fill_its_timeout() {
+    let (mut responses, since) = (Responses::default(), Instant::now());
+    let now = since + Rate::FAST_ETHERNET.time_for(IMAGE);
+    responses.arrivals.record(Arrival { bytes: IMAGE, frame_bytes: IMAGE, since }, now);
+    let mut is_rejected = |ahead, now| {
+        responses.expected = ahead * IMAGE;
+        let demand = Demand { response_bytes: IMAGE, deadline: Some(now + TIMEOUT), ..Demand::default() };
+        responses.extend(Forecast::default(), &demand, now).late_by.is_some()
+    };
+    assert_eq!(
+        [is_rejected(10, now), is_rejected(30, now), is_rejected(30, now + ms(500))],
+        [false, true, false]
+    );
+}
+
+#[test]
+fn a_model_gets_half_of_the_cable_between_calls_and_a_twelfth_beside_a_payload() {
+    let (mut pacer, start) = (Pacer::default(), Instant::now());
+    let pause = |pacer: &mut Pacer, now| pacer.on_read(117_500, now).map(|until| (until - now).as_millis());
+    assert_eq!(pause(&mut pacer, start), None);
+    pacer.last_call_at = Some(start);
+    assert_eq!(pause(&mut pacer, start), Some(20), "an unmeasured cable counts as 100 Mbit/s");
+
+    let (bytes, now) = (Rate::GIGABIT.0 as usize, start + ms(1_000));
+    pacer.payloads.record(Arrival { bytes, frame_bytes: bytes, since: start }, now);
+    assert_eq!(
+        [ms(0), ms(100), TIMEOUT].map(|after| pause(&mut pacer, now + after)),
+        [Some(12), Some(2), None]
+    );
+}
