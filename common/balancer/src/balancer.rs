@@ -47,6 +47,7 @@ use arc_swap::ArcSwap;
 use lineside_wire::{ModelName, ModelVersion, NodeId};
 
 use crate::candidate::{Candidate, Fit, Serves, Wanted};
+pub(crate) use choose::Forecasts;
 use choose::{Algorithm, Choice, PickContext};
 use models::Models;
 use peer::{Peer, Sample};
@@ -218,7 +219,7 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_preferring_local(|| None, affinity, wanted, tried, now)
+        self.lease_preferring_local(|| None, affinity, wanted, tried, None, now)
     }
 
     /// Leases like [`Self::lease_for`], but prefers the idle in-process node that `idle_local` returns, if any.
@@ -228,13 +229,14 @@ impl Balancer {
         affinity: Option<&str>,
         wanted: Wanted<'_>,
         tried: &[NodeId],
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let entries = self.entries.load();
         // With a single peer, the lookup could not change the result.
         let idle_local = if entries.len() > 1 { idle_local() } else { None };
         let selection = Selection::ByPolicy { skip_full: false, heard_since: 0, affinity, idle_local };
-        self.lease_among(&entries, wanted, tried, selection, now)
+        self.lease_among(&entries, wanted, tried, selection, links, now)
     }
 
     /// Leases the least loaded peer for a call with line priority, whatever the policy.
@@ -245,9 +247,10 @@ impl Balancer {
         idle_local: Option<NodeId>,
         wanted: Wanted<'_>,
         tried: &[NodeId],
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_among(&self.entries.load(), wanted, tried, Selection::ForLine { idle_local }, now)
+        self.lease_among(&self.entries.load(), wanted, tried, Selection::ForLine { idle_local }, links, now)
     }
 
     /// Leases the owner of `session` among the peers that offer `wanted` and are not in `tried`.
@@ -265,7 +268,7 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_among(&self.entries.load(), wanted, tried, Selection::BySession(session), now)
+        self.lease_among(&self.entries.load(), wanted, tried, Selection::BySession(session), None, now)
     }
 
     /// Leases `node`, if it can take the call and its load is below `calls_max`.
@@ -310,11 +313,12 @@ impl Balancer {
         &self,
         wanted: Wanted<'_>,
         tried: &[NodeId],
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let selection =
             Selection::ByPolicy { skip_full: true, heard_since: 0, affinity: None, idle_local: None };
-        self.lease_among(&self.entries.load(), wanted, tried, selection, now)
+        self.lease_among(&self.entries.load(), wanted, tried, selection, links, now)
     }
 
     /// Leases like [`Self::lease_not_full`], among the peers that have responded since `since`.
@@ -323,19 +327,21 @@ impl Balancer {
         since: Instant,
         wanted: Wanted<'_>,
         tried: &[NodeId],
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let heard_since = self.timestamp(since);
         let selection =
             Selection::ByPolicy { skip_full: true, heard_since, affinity: None, idle_local: None };
-        self.lease_among(&self.entries.load(), wanted, tried, selection, now)
+        self.lease_among(&self.entries.load(), wanted, tried, selection, links, now)
     }
 
     /// Returns whether any peer outside `tried` could be leased.
     pub(crate) fn has_untried(&self, tried: &[NodeId], now: Instant) -> bool {
         let selection =
             Selection::ByPolicy { skip_full: false, heard_since: 0, affinity: None, idle_local: None };
-        self.choose(&self.entries.load(), Wanted::Anything, tried, selection, self.timestamp(now)).is_some()
+        self.choose(&self.entries.load(), Wanted::Anything, tried, selection, None, self.timestamp(now))
+            .is_some()
     }
 
     /// Picks a peer and acquires it. Every lease but that of [`Self::lease_node`] goes through here.
@@ -345,11 +351,12 @@ impl Balancer {
         wanted: Wanted<'_>,
         tried: &[NodeId],
         selection: Selection<'_>,
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let now = self.timestamp(now);
         loop {
-            let Some(choice) = self.choose(entries, wanted, tried, selection, now) else {
+            let Some(choice) = self.choose(entries, wanted, tried, selection, links, now) else {
                 let excluded = match selection {
                     Selection::ByPolicy { .. } | Selection::ForLine { .. } => None,
                     Selection::BySession(_) => affinity::excluded(entries, wanted, tried, now),
@@ -375,6 +382,7 @@ impl Balancer {
         wanted: Wanted<'_>,
         tried: &[NodeId],
         selection: Selection<'_>,
+        links: Forecasts<'_>,
         now: u64,
     ) -> Option<Choice<'a>> {
         let (skip_full, heard_since, affinity, idle_local) = match selection {
@@ -391,9 +399,9 @@ impl Balancer {
         let is_line = matches!(selection, Selection::ForLine { .. });
         let policy = if is_line { Policy::LeastLoad } else { policy };
         let algorithm = Algorithm::of(policy, affinity, idle_local, || self.next_random());
-        let skip = |entry: &Entry| {
+        let skip = |entry: &Entry, queued_calls| {
             tried.contains(&entry.candidate.node)
-                || (skip_full && entry.peer.counts_as_full(now))
+                || (skip_full && entry.peer.counts_as_full_without(queued_calls, now))
                 || entry.peer.heard_at() < heard_since
         };
         // A call that was already attempted is not risked as a probe.
@@ -404,6 +412,7 @@ impl Balancer {
             |candidate| candidate.fit(wanted),
             skip,
             may_probe,
+            links,
             self.pick_context(entries, slow_start, now),
         )
     }
@@ -426,7 +435,16 @@ impl Balancer {
         let address = candidate.address;
         let peer = Arc::clone(peer);
         let is_gateway = matches!(candidate.serves, Serves::Anything);
-        Lease { node, address, leased_at: now, peer, is_gateway, has_yielded: false, latency }
+        Lease {
+            node,
+            address,
+            leased_at: now,
+            peer,
+            is_gateway,
+            has_yielded: false,
+            link_delay: Duration::ZERO,
+            latency,
+        }
     }
 
     /// Releases a lease and records the outcome of its attempt.
@@ -434,13 +452,15 @@ impl Balancer {
         let now = self.timestamp(now);
         let peer = Arc::clone(&lease.peer);
         let leased_at = lease.leased_at;
-        let (latency, has_yielded) = (lease.latency.take(), lease.has_yielded);
+        let (latency, has_yielded, link_delay) = (lease.latency.take(), lease.has_yielded, lease.link_delay);
         // Release first, because the load that the peer reported no longer includes this call.
         drop(lease);
         let had_service_time = peer.call_us() != 0;
         match outcome {
             Outcome::Answered { load, took } => {
-                let relative_latency = latency.and_then(|latency| latency.add(took)).filter(|_| !has_yielded);
+                let relative_latency = latency
+                    .and_then(|latency| latency.add(took.saturating_sub(link_delay)))
+                    .filter(|_| !has_yielded);
                 peer.on_success(Sample { load, took, relative_latency }, leased_at, now);
             }
             Outcome::Heard => peer.on_response(now),
@@ -458,9 +478,14 @@ impl Balancer {
             }
             Outcome::Late | Outcome::Overtaken | Outcome::Abandoned => {
                 let model_p99 = latency.and_then(|latency| latency.percentile(99));
+                let is_overdue = peer.is_overdue(model_p99, leased_at + micros(link_delay), now);
                 // A caller that cancels early is no evidence against the peer.
-                if matches!(outcome, Outcome::Abandoned) && !peer.is_overdue(model_p99, leased_at, now) {
+                if matches!(outcome, Outcome::Abandoned) && !is_overdue {
                     return;
+                }
+                // Nor is a call whose time went to the link.
+                if !is_overdue && !link_delay.is_zero() {
+                    return peer.count_ended(matches!(outcome, Outcome::Late));
                 }
                 let failures = peer.on_timeout(model_p99, leased_at, now, now + micros(FULL_AFTER_SILENCE));
                 // The statistics count every timeout, but a cancelled attempt only if its peer seems to hang.
@@ -515,6 +540,18 @@ impl Balancer {
     #[must_use]
     pub fn model_latency(&self, model: &ModelName, percent: u64) -> Option<Duration> {
         self.models.get(model).and_then(|latency| latency.percentile(percent))
+    }
+
+    /// Records the length of a response's payload.
+    pub(crate) fn report_response(&self, lease: &Lease, bytes: usize) {
+        if let Some(model) = &lease.latency {
+            self.models.record_response(model, bytes);
+        }
+    }
+
+    /// Returns the expected length of a response of `model`, or 0 if none was large.
+    pub(crate) fn response_bytes(&self, model: &ModelName) -> usize {
+        self.models.response_bytes(model)
     }
 
     /// Returns the statistics of each candidate.

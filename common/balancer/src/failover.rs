@@ -6,7 +6,8 @@
 //! |---|---|---|
 //! | Draining, unreachable, model missing or not ready | No | Reroute at once to an untried peer |
 //! | Busy | No | Reroute at once to an untried peer that does not count as full |
-//! | Still not connected | No | Cancel the attempt, and reroute to an untried peer |
+//! | The link would deliver it too late | No | The same, but the peer does not count as full |
+//! | Still not connected, or waiting for the link of a stalled peer | No | Cancel the attempt, and reroute to an untried peer |
 //! | Connection lost, or internal error | Maybe | Retry once, after a short backoff |
 //! | The peer's process died | Maybe | Retry once, without backoff |
 //! | A second peer's process died | Maybe | Fail as not retryable: the request may be the cause |

@@ -42,7 +42,7 @@
 //!
 //! - **Weighted least connections** is the default [`Policy`]. Unlike Envoy's least request, it scans all peers, adds
 //!   the load that they report from other callers, and weights by their reported service time. An idle node in the same
-//!   process ([`OwnNode`]) is preferred.
+//!   process ([`OwnNode`]) is preferred. A large call adds its time on each peer's link.
 //! - **Round robin**, plain or weighted, uses stride scheduling. A peer accumulates no credit, and at most four strides
 //!   of debt.
 //! - **Power of two choices** samples peers in proportion to their throughput rather than uniformly.
@@ -82,6 +82,7 @@ mod roster;
 #[cfg(test)]
 mod testing;
 mod text;
+mod transit;
 mod transport;
 
 pub use alarm::Alarm;
@@ -91,8 +92,10 @@ pub use balancer::{
 pub use budget::{Budget, TryCounts, Why};
 pub use call::{CallError, InferCall, InferReply};
 pub use candidate::{Candidate, Served, Serves, Wanted};
+pub use lineside_mesh::{LinkReport, LinkStatistics};
 pub use own_node::OwnNode;
 pub use pool::{AskError, Pool, Tries};
 pub use roster::{Roster, standing};
 pub use text::{TextCall, TextStream};
+pub use transit::Transit;
 pub use transport::Transport;

@@ -5,6 +5,7 @@
 
 mod ask;
 mod in_flight;
+mod link_watch;
 mod race;
 #[cfg(test)]
 mod tests;
@@ -13,16 +14,17 @@ mod text;
 use std::{num::NonZeroU8, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use lineside_mesh::{Destination, Mesh, Reply};
-use lineside_wire::{LoadReport, ModelName, NodeId, RunReport, decode_part};
+use lineside_mesh::{Demand, Destination, Forecast, Mesh, Reply};
+use lineside_wire::{InferParams, LoadReport, ModelName, NodeId, Parameter, RunReport, decode_part};
 use tokio::time::Instant;
 
 use crate::{
     Balancer, Budget, Outcome, TryCounts, Wanted,
-    balancer::{Lease, NoLease},
+    balancer::{Forecasts, Lease, NoLease},
     call::{CallError, InferCall, InferReply},
     failover::{ATTEMPTS_MAX, History},
     own_node::OwnNode,
+    transit::Transit,
     transport::Transport,
 };
 
@@ -111,7 +113,17 @@ impl Pool<Mesh> {
         tries: Arc<Tries>,
         call: &'a InferCall,
     ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        Box::pin(race::run(self, tries, call))
+        Box::pin(race::run(self, tries, call, None))
+    }
+
+    /// Runs like [`Self::infer_borrowed`] for the caller of `transit`, and records the call's network times there.
+    pub fn infer_tracked<'a>(
+        &'a self,
+        tries: Arc<Tries>,
+        call: &'a InferCall,
+        transit: &'a Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        Box::pin(race::run(self, tries, call, Some(transit)))
     }
 }
 
@@ -170,7 +182,7 @@ impl<T: Transport> Pool<T> {
     /// # Errors
     /// See [`Pool::infer`].
     pub async fn infer_by(&self, tries: &Tries, call: InferCall) -> Result<InferReply, CallError> {
-        race::run(self, tries, &call).await
+        race::run(self, tries, &call, None).await
     }
 
     /// Leases an untried peer for the next attempt. With `may_reuse_peer`, falls back to a tried one if no other is
@@ -180,6 +192,7 @@ impl<T: Transport> Pool<T> {
         call: &InferCall,
         history: &History,
         may_reuse_peer: bool,
+        links: Forecasts<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         if history.is_exhausted() {
@@ -193,17 +206,53 @@ impl<T: Transport> Pool<T> {
         let is_idle = |own: &&Arc<dyn OwnNode>| own.is_idle(&call.params.model, call.params.version);
         let idle_local = || self.own_node.as_ref().filter(is_idle).map(|own| own.node());
         let leased = if call.context.is_line() {
-            self.balancer.lease_for_line(idle_local(), wanted, history.tried(), now)
+            self.balancer.lease_for_line(idle_local(), wanted, history.tried(), links, now)
         } else if history.saw_busy() && !may_reuse_peer {
-            self.balancer.lease_not_full(wanted, history.tried(), now)
+            self.balancer.lease_not_full(wanted, history.tried(), links, now)
         } else {
             let affinity = call.context.affinity.as_deref();
-            self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), now)
+            self.balancer.lease_preferring_local(idle_local, affinity, wanted, history.tried(), links, now)
         };
         match leased {
             Err(NoLease::Exhausted) if may_reuse_peer => self.balancer.lease(wanted, &[], now),
             result => result,
         }
+    }
+
+    /// Returns what a call needs of a link, or `None` if both its request and its expected response are small.
+    fn demand(&self, call: &InferCall, caller: u64, now: Instant) -> Option<Box<Demand>> {
+        let model = &call.params.model;
+        let mut demand = Demand::default();
+        (demand.bytes, demand.response_bytes) = (call.payload.length(), self.balancer.response_bytes(model));
+        if !demand.has_large_payload() && !demand.has_large_response() {
+            return None;
+        }
+        let left = call.deadline - now;
+        // The model needs time too. If that is most of the timeout, it is for the node to reject the call.
+        let mut allowed =
+            left.saturating_sub(self.balancer.model_latency(model, 50).unwrap_or_default()).max(left / 2);
+        // A route keeps the rest of the time for its targets.
+        if let Some(Parameter::Integer(us)) = call.params.parameters.get(InferParams::QUEUE_TIMEOUT) {
+            allowed = allowed.min(Duration::from_micros(us.cast_unsigned()));
+        }
+        (demand.caller, demand.is_line, demand.deadline) =
+            (caller, call.context.is_line(), Some(now + allowed));
+        Some(Box::new(demand))
+    }
+
+    /// Calls `pick` with the forecasts for a call.
+    fn with_forecasts<R>(
+        &self,
+        demand: Option<&Demand>,
+        now: Instant,
+        pick: impl FnOnce(Forecasts<'_>) -> R,
+    ) -> R {
+        let Some(demand) = demand else { return pick(None) };
+        let own = self.own_node.as_ref().map(|own| own.node());
+        pick(Some(&|node| {
+            let link = (own != Some(node)).then(|| self.transport.link(node)).flatten();
+            link.map_or_else(Forecast::default, |link| link.forecast(demand, now))
+        }))
     }
 
     fn report(&self, lease: Lease, outcome: Outcome) {

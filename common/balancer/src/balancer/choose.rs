@@ -22,12 +22,16 @@
 //! A node in the gateway's own process saves a round trip. It wins while it can run the call at once, unless
 //! its service time is more than twice the median: then another peer would finish first.
 //!
+//! A call with a large payload or response adds its time on each peer's link to the score, in median service times. So
+//! it queues at the local node for as long as that is sooner. Under any policy, a link that would reject it comes last.
+//!
 //! # Round robin
 //!
 //! Stride scheduling implements round robin, and breaks ties under the other policies. Each lease advances the peer's
 //! *pass* by its *stride*, which is inversely proportional to its throughput, and the lowest pass wins. A pass counts
 //! as at least the global *virtual time*, so an unused peer accumulates no credit.
 
+use lineside_mesh::Forecast;
 use lineside_wire::{NodeId, Standing};
 
 use crate::candidate::{Candidate, Fit};
@@ -72,6 +76,9 @@ const RATE_SCALE: u64 = 1 << 50;
 /// Virtual time stops here rather than overflow, and round robin is unweighted from then on. With truthful service
 /// times that takes centuries. A peer that reports a minute but responds at once gets there in an hour.
 pub(super) const VIRTUAL_TIME_MAX: u64 = 1 << 62;
+
+/// Predicts a call's time on the link to each peer. `None` for a small call, whose transfer takes next to none.
+pub(crate) type Forecasts<'a> = Option<&'a dyn Fn(NodeId) -> Forecast>;
 
 /// The inputs of one pick that are the same for all peers.
 #[derive(Clone, Copy, Debug)]
@@ -127,6 +134,8 @@ impl Algorithm {
 /// A peer's sort key. The smallest wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether the peer's link would reject the call.
+    is_late: bool,
     /// Whether the peer is picked only if no other is left, for example because it is full, silent or suspect.
     last_resort: bool,
     score: u64,
@@ -186,17 +195,18 @@ struct Scan<'a> {
     total_rate: u64,
 }
 
-/// Picks a peer that can serve the call and that `skip` does not reject. With `may_probe`, a peer on probation takes
-/// precedence over healthy ones.
+/// Picks a peer that can serve the call and that `skip`, given the calls on its link, does not reject. With
+/// `may_probe`, a peer on probation takes precedence over healthy ones.
 pub(super) fn choose<'a>(
     entries: &'a [Entry],
     algorithm: Algorithm,
     fit: impl Fn(&Candidate) -> Fit,
-    skip: impl Fn(&Entry) -> bool,
+    skip: impl Fn(&Entry, u64) -> bool,
     may_probe: bool,
+    links: Forecasts<'_>,
     context: PickContext,
 ) -> Option<Choice<'a>> {
-    let scan = scan_peers(entries, algorithm, fit, skip, may_probe, context);
+    let scan = scan_peers(entries, algorithm, fit, skip, may_probe, links, context);
     let choice = |entry: &'a Entry, on_probation, in_panic| {
         let start = entry.peer.pass().max(context.virtual_time);
         let stride = Weights::of(entry, algorithm, context).stride;
@@ -232,8 +242,9 @@ fn scan_peers<'a>(
     entries: &'a [Entry],
     algorithm: Algorithm,
     fit: impl Fn(&Candidate) -> Fit,
-    skip: impl Fn(&Entry) -> bool,
+    skip: impl Fn(&Entry, u64) -> bool,
     may_probe: bool,
+    links: Forecasts<'_>,
     context: PickContext,
 ) -> Scan<'a> {
     let now = context.now;
@@ -263,13 +274,22 @@ fn scan_peers<'a>(
         scan.capable += 1;
         scan.ejected += usize::from(is_ejected);
         scan.all_excluded &= is_excluded;
-        if skip(entry) {
+        let forecast = links.map(|links| links(candidate.node));
+        let queued_calls = forecast.map_or(0, |forecast| forecast.queued_calls);
+        if skip(entry, queued_calls) {
             continue;
         }
         let weights = Weights::of(entry, algorithm, context);
-        let mut rank = rank(entry, algorithm, index, weights, context);
+        let mut rank = rank(entry, algorithm, index, weights, queued_calls, context);
         // Loading a model takes longer than queueing at a peer that has it loaded.
         rank.last_resort |= fit == Fit::OnDemand;
+        if let Some(forecast) = forecast {
+            rank.is_late = forecast.late_by.is_some();
+            rank.last_resort |= rank.is_late;
+            if matches!(algorithm, Algorithm::LeastLoad { .. }) {
+                rank.score = rank.score.saturating_add(link_score(forecast, context));
+            }
+        }
         if is_excluded {
             let key = (peer.ejected_until(), rank);
             if scan.first_to_return.is_none_or(|(earliest, _)| key < earliest) {
@@ -324,7 +344,14 @@ fn better_of_two<'a>(
 }
 
 /// Computes a peer's sort key. `index`, its position among the candidates, gives it its own random sample.
-fn rank(entry: &Entry, algorithm: Algorithm, index: u64, weights: Weights, context: PickContext) -> Rank {
+fn rank(
+    entry: &Entry,
+    algorithm: Algorithm,
+    index: u64,
+    weights: Weights,
+    queued_calls: u64,
+    context: PickContext,
+) -> Rank {
     let candidate = &entry.candidate;
     let peer = &entry.peer;
     let is_known = candidate.load.is_some() || peer.has_responded();
@@ -342,7 +369,11 @@ fn rank(entry: &Entry, algorithm: Algorithm, index: u64, weights: Weights, conte
         Algorithm::Rendezvous(hash) => affinity::weighted_score(hash, entry, weights.share),
     };
     Rank {
-        last_resort: is_suspect || !is_known || peer.counts_as_full(now) || peer.is_silent(now),
+        is_late: false,
+        last_resort: is_suspect
+            || !is_known
+            || peer.counts_as_full_without(queued_calls, now)
+            || peer.is_silent(now),
         score,
         pass: peer.pass().max(context.virtual_time),
         last_leased: peer.last_leased(),
@@ -404,6 +435,12 @@ fn load_score(entry: &Entry, weights: Weights, context: PickContext) -> u64 {
     let ratio = (call_us * RATIO_MAX / median_us).clamp(1, RATIO_MAX * RATIO_MAX);
     // The cap keeps the product within 64 bits, since `ratio` is at most 2^20.
     slot_score + (utilisation - ONE).min(1 << 43) * ratio / RATIO_MAX
+}
+
+/// Converts a time on a link to the unit of [`load_score`].
+fn link_score(forecast: Forecast, context: PickContext) -> u64 {
+    let median_us = if context.median_us == 0 { DEFAULT_CALL_US } else { context.median_us };
+    super::micros(forecast.time).saturating_mul(ONE) / median_us
 }
 
 /// Returns how far one lease advances the peer's pass: less for a peer with more throughput.

@@ -19,6 +19,8 @@ pub struct Lease {
     pub(crate) is_gateway: bool,
     /// Whether the call gave way to an inspection. Its latency then makes no outlier of the peer.
     pub(crate) has_yielded: bool,
+    /// The time that the call has spent on a working link. It does not count against the peer.
+    pub(crate) link_delay: Duration,
     /// The latency histogram of the call's model, if it is tracked.
     pub(super) latency: Option<Arc<ModelLatency>>,
 }

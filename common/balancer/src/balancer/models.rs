@@ -1,15 +1,16 @@
-//! The latency of each model over all peers, for hedging and outlier detection.
+//! The latency of each model over all peers, for hedging and outlier detection, and the size of its responses.
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
+use lineside_mesh::SHARED_STREAM_BYTES_MAX;
 use lineside_wire::ModelName;
 
 use crate::latency::Latencies;
@@ -30,6 +31,8 @@ pub(super) const BASELINE: u64 = 1_000;
 pub(super) struct Models {
     by_name: ArcSwap<BTreeMap<ModelName, Arc<ModelLatency>>>,
     updating: Mutex<()>,
+    /// Whether any response was ever large. Until then, no call looks its size up.
+    has_large_responses: AtomicBool,
 }
 
 /// The recent latency of one model.
@@ -39,6 +42,8 @@ pub(super) struct ModelLatency {
     /// The p25 at the last sweep in microseconds, or 0 before it. The median would not do: if one of two peers is slow,
     /// it could be that peer's own latency.
     baseline_us: AtomicU64,
+    /// A moving average of the responses' lengths, from the first large one on.
+    response_bytes: AtomicUsize,
 }
 
 impl ModelLatency {
@@ -83,6 +88,21 @@ impl Models {
 
     pub(super) fn get(&self, model: &ModelName) -> Option<Arc<ModelLatency>> {
         self.by_name.load().get(model).cloned()
+    }
+
+    pub(super) fn record_response(&self, model: &ModelLatency, bytes: usize) {
+        let average = match model.response_bytes.load(Relaxed) {
+            0 if bytes <= SHARED_STREAM_BYTES_MAX => return,
+            0 => bytes,
+            before => (3 * before + bytes) / 4,
+        };
+        model.response_bytes.store(average, Relaxed);
+        self.has_large_responses.store(true, Relaxed);
+    }
+
+    pub(super) fn response_bytes(&self, model: &ModelName) -> usize {
+        let model = self.has_large_responses.load(Relaxed).then(|| self.get(model)).flatten();
+        model.map_or(0, |model| model.response_bytes.load(Relaxed))
     }
 
     /// Recomputes the baselines. If the map is full, evicts the models that are no longer served.

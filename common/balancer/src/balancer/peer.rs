@@ -319,6 +319,12 @@ impl Peer {
         self.ejected_at.load(Acquire) < leased_at
     }
 
+    /// Counts a call that ended without a response, for the statistics only.
+    pub(super) fn count_ended(&self, has_failed: bool) {
+        self.calls_ended.fetch_add(1, Relaxed);
+        self.calls_failed.fetch_add(has_failed.into(), Relaxed);
+    }
+
     /// Counts a failed call, for the statistics only.
     pub(super) fn count_failure(&self) {
         self.calls_failed.fetch_add(1, Relaxed);
@@ -432,8 +438,13 @@ impl Peer {
 
     /// Returns whether the peer was recently busy or silent, or is at its concurrency limit.
     pub(super) fn counts_as_full(&self, now: u64) -> bool {
+        self.counts_as_full_without(0, now)
+    }
+
+    /// The same without so many calls that are still on the peer's link.
+    pub(super) fn counts_as_full_without(&self, queued_calls: u64, now: u64) -> bool {
         let limit = u64::from(self.limit.load(Relaxed));
-        now < self.full_until.load(Relaxed) || (limit != 0 && limit <= self.load(now))
+        now < self.full_until.load(Relaxed) || (limit != 0 && limit + queued_calls <= self.load(now))
     }
 
     /// Returns whether the peer has ever completed a call or reported its load in a response.

@@ -134,12 +134,34 @@ fn a_part_goes_to_the_least_loaded_node_whatever_the_policy_and_also_to_a_full_o
     fixture.send(2);
     fixture.balancer.set(Balancing { policy: Policy::RoundRobin, ..Balancing::default() });
     let part = |tried: &[NodeId]| {
-        name(&fixture.balancer.lease_for_line(None, Wanted::Model(&add(), None), tried, fixture.now).unwrap())
+        name(
+            &fixture
+                .balancer
+                .lease_for_line(None, Wanted::Model(&add(), None), tried, None, fixture.now)
+                .unwrap(),
+        )
     };
     let running = fixture.lease_of("press");
     assert_eq!([part(&[]), part(&[]), part(&[])], ["weld"; 3]);
     fixture.report(running, Outcome::Full { load: None, retry_after: None });
     assert_eq!(part(&[id("weld")]), "press");
+}
+
+#[test]
+fn under_any_policy_a_link_that_is_too_busy_comes_last_and_its_calls_do_not_fill_a_node() {
+    let limited = |name| Candidate { load: Some(LoadReport { limit: 2, ..load(0) }), ..node(name) };
+    let fixture = Fixture::new(["press", "weld"].map(limited));
+    let _on_its_link = [(); 3].map(|()| fixture.lease_of("weld"));
+    let links = |node| {
+        let mut forecast = lineside_mesh::Forecast::default();
+        (forecast.queued_calls, forecast.late_by) = (3, (node == id("press")).then_some(Duration::ZERO));
+        forecast
+    };
+    for policy in [Policy::LeastLoad, Policy::RoundRobin, Policy::WeightedRoundRobin, Policy::PowerOfTwo] {
+        fixture.balancer.set(Balancing { policy, ..Balancing::default() });
+        let lease = fixture.balancer.lease_not_full(Wanted::Anything, &[], Some(&links), fixture.now);
+        assert_eq!(name(&lease.unwrap()), "weld", "{policy:?}");
+    }
 }
 
 #[test]

@@ -79,6 +79,12 @@ impl StallDetector {
         self.liveness
     }
 
+    /// Records that the peer acknowledged something on the attempt's link `at` that time, perhaps over another
+    /// connection. The attempt's own is silent while it waits for its turn.
+    pub(crate) fn on_link_activity(&mut self, at: Instant) {
+        self.last_activity = self.last_activity.max(at);
+    }
+
     /// Updates the liveness from the current counters. Returns `true` on the transition to stalled.
     ///
     /// `stalled_at` is when any attempt last found this peer stalled. Without activity since then, the timeout is not
@@ -183,6 +189,14 @@ impl HedgeTimers {
     /// Rearms `slow_at` after a second attempt could not start.
     pub(crate) fn postpone(&mut self, now: Instant) {
         self.slow_at = Some(now + POSTPONE_BY);
+    }
+
+    /// Moves both timers back by a time that the call has spent on its link, and the hedge to `not_before`.
+    pub(crate) fn defer(&mut self, by: Duration, not_before: Option<Instant>) {
+        for at in [&mut self.hedge_at, &mut self.slow_at].into_iter().flatten() {
+            *at += by;
+        }
+        self.hedge_at = self.hedge_at.and(self.hedge_at.max(not_before));
     }
 
     /// Computes `slow_at` from the model's p99 latency, or disarms it if that is unknown.

@@ -3,6 +3,7 @@
 use std::{
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures_util::future::BoxFuture;
@@ -10,6 +11,7 @@ use lineside_mesh::CallFailure;
 use tokio::time::Instant;
 use tracing::instrument::Instrumented;
 
+use super::link_watch::LinkWatch;
 use crate::{Balancer, Outcome, balancer::Lease, budget::Why, call::InferReply, failover::StallDetector};
 
 pub(super) type AttemptResult = Result<InferReply, CallFailure>;
@@ -21,6 +23,17 @@ pub(super) struct Attempt<'a> {
     pub(super) why: Why,
     pub(super) started_at: Instant,
     pub(super) stall: StallDetector,
+    /// `None` for the node in this process.
+    pub(super) link: Option<LinkWatch>,
+}
+
+impl Attempt<'_> {
+    /// Brings the lease's link delay up to date, and returns by how much it has grown.
+    pub(super) fn update_link_delay(&mut self) -> Duration {
+        let Some(link) = &self.link else { return Duration::ZERO };
+        let delay = link.delay(self.started_at);
+        delay.saturating_sub(std::mem::replace(&mut self.lease.link_delay, delay))
+    }
 }
 
 /// The attempts in flight. Boxing them is cheaper than moving them, and keeps the call's future small.
@@ -70,7 +83,9 @@ impl<'a> InFlight<'a> {
 
     /// Removes any one attempt.
     pub(super) fn pop(&mut self) -> Option<Box<Attempt<'a>>> {
-        self.slots.iter_mut().find_map(Option::take)
+        let mut attempt = self.slots.iter_mut().find_map(Option::take)?;
+        attempt.update_link_delay();
+        Some(attempt)
     }
 }
 

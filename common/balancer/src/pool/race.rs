@@ -10,12 +10,18 @@
 //! [`History`] and [`StallDetector`] make the decisions. All timeouts of a call share one [`Alarm`], which registers no
 //! timer if the response is immediate.
 
-use std::{future::poll_fn, ops::Deref, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    ops::Deref,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Poll,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
-use lineside_mesh::{CallFailure, Destination, Outbound};
+use lineside_mesh::{CallFailure, Demand, Destination, Outbound, Transfer};
 use lineside_wire::{
-    CallContext, Executed,
+    CallContext, Executed, Fault, NodeId,
     line::{LineParams, YIELDED_PARAMETER},
     method,
 };
@@ -26,6 +32,7 @@ use tracing::{Instrument, debug, debug_span};
 use super::{
     DEADLINE_GRACE, Pool, STALL_AFTER_MIN, Tries, decode_reply, destination,
     in_flight::{Attempt, AttemptResult, InFlight},
+    link_watch::LinkWatch,
     micros, own_load,
 };
 use crate::{
@@ -36,8 +43,15 @@ use crate::{
     failover::{
         HedgeTimers, History, Intervention, Liveness, Next, StallDetector, StallTimeouts, intervention,
     },
+    transit::Transit,
     transport::Transport,
 };
+
+/// How often a large call's link delay is published, which a route's hang detection reads.
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A link that has moved within this time is still working. It covers a slice at a few Mbit/s.
+const LINK_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// The driver's next action after an event.
 enum Step {
@@ -56,6 +70,10 @@ struct Race<'a, T> {
     pool: &'a Pool<T>,
     tries: &'a Tries,
     call: &'a InferCall,
+    transit: Option<&'a Transit>,
+    demand: Option<Box<Demand>>,
+    /// The last rejection by a node's link. It says more than that the node is busy.
+    link_fault: Option<Box<(NodeId, Fault)>>,
     history: History,
     stall_timeouts: Option<StallTimeouts>,
     /// The deadline plus its grace period.
@@ -73,10 +91,11 @@ pub(super) async fn run<T: Transport>(
     pool: &Pool<T>,
     tries: impl Deref<Target = Tries>,
     call: &InferCall,
+    transit: Option<&Transit>,
 ) -> Result<InferReply, CallError> {
     let now = Instant::now();
     pool.budget.deposit(now.into_std());
-    let mut race = Race::new(pool, &tries, call);
+    let mut race = Race::new(pool, &tries, call, transit, now);
     let mut in_flight = InFlight::new(&pool.balancer);
     let mut alarm = Alarm::default();
     match race.next_lease(Why::First, now) {
@@ -112,7 +131,13 @@ pub(super) async fn run<T: Transport>(
 }
 
 impl<'a, T: Transport> Race<'a, T> {
-    fn new(pool: &'a Pool<T>, tries: &'a Tries, call: &'a InferCall) -> Self {
+    fn new(
+        pool: &'a Pool<T>,
+        tries: &'a Tries,
+        call: &'a InferCall,
+        transit: Option<&'a Transit>,
+        now: Instant,
+    ) -> Self {
         let stall_timeouts = tries.stall_after.map(|stall_after| StallTimeouts {
             stall_after: stall_after.max(STALL_AFTER_MIN),
             quiet_max: pool.transport.quiet_max(),
@@ -121,6 +146,9 @@ impl<'a, T: Transport> Race<'a, T> {
             pool,
             tries,
             call,
+            transit,
+            demand: pool.demand(call, transit.map_or(0, |transit| transit.caller), now),
+            link_fault: None,
             history: History::new(&call.context, tries.attempts_max),
             stall_timeouts,
             expires_at: call.deadline,
@@ -139,10 +167,19 @@ impl<'a, T: Transport> Race<'a, T> {
         if self.call.deadline <= now {
             return Step::Done(Err(self.history.timeout_error(Executed::No)));
         }
-        match self.pool.lease(self.call, &self.history, why == Why::Repeat, now) {
-            Ok(lease) => Step::Begin(lease, why),
-            Err(no_lease) => Step::Done(Err(self.history.clone().no_peer_error(&self.call.params, no_lease))),
-        }
+        let leased = self.pool.with_forecasts(self.demand.as_deref(), now, |links| {
+            self.pool.lease(self.call, &self.history, why == Why::Repeat, links, now)
+        });
+        let error = match leased {
+            Ok(lease) => return Step::Begin(lease, why),
+            Err(no_lease) => self.history.clone().no_peer_error(&self.call.params, no_lease),
+        };
+        Step::Done(Err(match (error, self.link_fault.as_deref().cloned()) {
+            (CallError::AllBusy { .. }, Some((node, fault))) => {
+                CallError::Refused { node, fault, attempts: self.history.attempts() }
+            }
+            (error, _) => error,
+        }))
     }
 
     /// Starts an attempt, in this process if the peer is the local node.
@@ -162,20 +199,27 @@ impl<'a, T: Transport> Race<'a, T> {
         let call = self.call;
         let context = CallContext { timeout_us: Some(micros(left)), attempt, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
-        let (future, stall) = match own.and_then(|own| own.infer(&call.params, &call.payload, &context)) {
+        let (future, stall, link) = match own.and_then(|own| own.infer(&call.params, &call.payload, &context))
+        {
             // An in-process call has no connection that could stall.
-            Some(future) => (future, StallDetector::new(None, None, now.into_std())),
+            Some(future) => (future, StallDetector::new(None, None, now.into_std()), None),
             None => {
                 let signs = self.stall_timeouts.and_then(|_| self.pool.transport.signs(to));
+                let link = self
+                    .pool
+                    .transport
+                    .link(to.node)
+                    .map(|link| LinkWatch::new(link, self.demand.as_deref()));
+                let transfer = link.as_ref().and_then(|link| link.transfer.clone());
                 let future = if context.is_line() {
-                    self.send(to, context, LineParams::new(&call.params))
+                    self.send(to, context, transfer, LineParams::new(&call.params))
                 } else {
-                    self.send(to, context, &call.params)
+                    self.send(to, context, transfer, &call.params)
                 };
-                (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()))
+                (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
             }
         };
-        Box::new(Attempt { future: future.instrument(span), lease, why, started_at: now, stall })
+        Box::new(Attempt { future: future.instrument(span), lease, why, started_at: now, stall, link })
     }
 
     /// Sends an attempt over the network.
@@ -183,12 +227,16 @@ impl<'a, T: Transport> Race<'a, T> {
         &self,
         to: Destination,
         context: CallContext,
+        transfer: Option<Arc<Transfer>>,
         params: impl Serialize + Send + 'a,
     ) -> BoxFuture<'a, AttemptResult> {
         let (transport, InferCall { payload, .. }) = (&self.pool.transport, self.call);
         Box::pin(async move {
             let outbound = Outbound { method: method::INFER, context, params, payload: payload.clone() };
-            let reply = transport.call(to, outbound).await?;
+            let reply = match transfer {
+                Some(transfer) => Box::pin(transport.call_queued(to, outbound, transfer)).await?,
+                None => transport.call(to, outbound).await?,
+            };
             decode_reply(reply, to.node).map_err(|reason| CallFailure::Invalid { node: to.node, reason })
         })
     }
@@ -196,10 +244,11 @@ impl<'a, T: Transport> Race<'a, T> {
     /// Returns the earliest of the call's timeouts.
     fn next_wake(&self, in_flight: &mut InFlight<'_>) -> Instant {
         let earlier = |wake: Instant, at: Option<_>| at.map_or(wake, |at| wake.min(Instant::from_std(at)));
+        let link_check = self.demand.as_ref().map(|_| (Instant::now() + LINK_CHECK_INTERVAL).into_std());
         in_flight
             .iter_mut()
             .map(|attempt| attempt.stall.next_check())
-            .fold(earlier(self.expires_at, self.timers.next()), earlier)
+            .fold(earlier(earlier(self.expires_at, link_check), self.timers.next()), earlier)
     }
 
     fn on_failure(
@@ -214,8 +263,18 @@ impl<'a, T: Transport> Race<'a, T> {
         let has_died = matches!(failure, CallFailure::Lost { died: true, .. });
         let left = self.call.deadline.saturating_duration_since(Instant::now());
         let jitter = self.pool.balancer.random_fraction();
+        let is_link_full = attempt.link.as_ref().is_some_and(LinkWatch::is_rejected);
+        // A client's program knows overload as `AllBusy`.
+        if is_link_full
+            && !attempt.lease.is_gateway
+            && let CallFailure::Fault { node, fault, .. } = &failure
+        {
+            self.link_fault = Some(Box::new((*node, fault.clone())));
+        }
         let (outcome, next) = self.history.on_failure(failure, !in_flight.is_empty(), left, jitter);
         match outcome {
+            // The peer has not seen the call, and still has room for small ones.
+            _ if is_link_full => drop(attempt.lease),
             // `finish` reports this lease, once it is known whether another peer succeeds.
             Outcome::Erred => self.model_failures.push(attempt.lease),
             outcome => self.pool.report(attempt.lease, outcome),
@@ -249,16 +308,28 @@ impl<'a, T: Transport> Race<'a, T> {
     /// Returns whether an attempt is still unsent. Its connection may have opened since the last stall check.
     fn is_unsent(&self, attempt: &Attempt<'_>) -> bool {
         let connected = || self.pool.transport.signs(destination(&attempt.lease)).is_some();
-        attempt.stall.liveness() == Liveness::Unsent && !connected()
+        attempt.link.as_ref().is_some_and(LinkWatch::is_waiting)
+            || (attempt.stall.liveness() == Liveness::Unsent && !connected())
     }
 
     fn on_response(&self, attempt: Attempt<'_>, mut reply: InferReply, in_flight: &InFlight<'_>) -> Step {
-        let Attempt { mut lease, why, started_at, .. } = attempt;
+        let Attempt { mut lease, why, started_at, link, .. } = attempt;
         let parameters = &mut reply.result.parameters;
         lease.has_yielded = !parameters.is_empty() && parameters.remove(YIELDED_PARAMETER).is_some();
         let now = Instant::now();
         let load = own_load(&reply.report, lease.node());
-        self.pool.balancer.report(lease, Outcome::Answered { load, took: now - started_at }, now.into_std());
+        let took = now - started_at;
+        if let Some(link) = link {
+            let at_node = Duration::from_micros(reply.report.queue_us.saturating_add(reply.report.run_us));
+            let (on_network, wait) = (took.saturating_sub(at_node), link.wait(started_at));
+            lease.link_delay = link.delay(started_at).min(on_network);
+            if let Some(transit) = self.transit {
+                transit.wait_us.store(micros(wait), Relaxed);
+                transit.transfer_us.store(micros(on_network.saturating_sub(wait)), Relaxed);
+            }
+        }
+        self.pool.balancer.report_response(&lease, reply.payload.len());
+        self.pool.balancer.report(lease, Outcome::Answered { load, took }, now.into_std());
         if why == Why::Hedge && !in_flight.is_empty() {
             self.pool.budget.counters().hedges_won.increment();
         }
@@ -271,6 +342,7 @@ impl<'a, T: Transport> Race<'a, T> {
     fn on_alarm(&mut self, in_flight: &mut InFlight<'_>) -> Step {
         let now = Instant::now();
         let pool = self.pool;
+        in_flight.iter_mut().for_each(|attempt| self.account_for_link(attempt, now));
         if self.expires_at <= now {
             let unsent = in_flight.iter_mut().all(|attempt| self.is_unsent(attempt));
             let executed = if unsent { Executed::No } else { Executed::Maybe };
@@ -293,6 +365,23 @@ impl<'a, T: Transport> Race<'a, T> {
         self.intervene(in_flight)
     }
 
+    /// Keeps an attempt's time on a working link from counting as a stall or a hang.
+    fn account_for_link(&mut self, attempt: &mut Attempt<'_>, now: Instant) {
+        let grown = attempt.update_link_delay();
+        let moved_at = attempt.link.as_ref().and_then(LinkWatch::moved_at);
+        if let Some(at) = moved_at {
+            attempt.stall.on_link_activity(at.into_std());
+        }
+        // The delay grows in steps. A hedge's timer could expire between two of them.
+        let is_sending = moved_at.is_some_and(|at| now < at.max(attempt.started_at) + LINK_PAUSE_MAX);
+        let is_receiving = attempt.lease.link_delay > (now - attempt.started_at) / 2 && !grown.is_zero();
+        let not_before = (is_sending || is_receiving).then(|| (now + LINK_PAUSE_MAX).into_std());
+        self.timers.defer(grown, not_before);
+        if let Some(transit) = self.transit {
+            transit.delay_us.fetch_add(micros(grown), Relaxed);
+        }
+    }
+
     /// Starts a second attempt, if one is due and another peer can take it.
     fn intervene(&mut self, in_flight: &mut InFlight<'_>) -> Step {
         let now = Instant::now();
@@ -303,6 +392,7 @@ impl<'a, T: Transport> Race<'a, T> {
         };
         let liveness = match only.stall.liveness() {
             Liveness::Unsent if !self.is_unsent(only) => Liveness::Alive,
+            Liveness::Stalled if self.is_unsent(only) => Liveness::Unsent,
             liveness => liveness,
         };
         self.timers.resolve(|| only.lease.model_tail_latency(), now.into_std());
@@ -318,15 +408,17 @@ impl<'a, T: Transport> Race<'a, T> {
         let balancer = &self.pool.balancer;
         let wanted = self.wanted();
         let tried = self.history.tried();
-        let now = now.into_std();
-        // The same outage may have silenced other peers, so prefer those that have responded since.
-        let responsive = balancer.lease_responsive(only.stall.last_activity(), wanted, tried, now);
-        let alternative = responsive.or_else(|_| {
-            if self.call.context.is_line() {
-                balancer.lease_for_line(None, wanted, tried, now)
-            } else {
-                balancer.lease_not_full(wanted, tried, now)
-            }
+        let alternative = self.pool.with_forecasts(self.demand.as_deref(), now, |links| {
+            let now = now.into_std();
+            // The same outage may have silenced other peers, so prefer those that have responded since.
+            let responsive = balancer.lease_responsive(only.stall.last_activity(), wanted, tried, links, now);
+            responsive.or_else(|_| {
+                if self.call.context.is_line() {
+                    balancer.lease_for_line(None, wanted, tried, links, now)
+                } else {
+                    balancer.lease_not_full(wanted, tried, links, now)
+                }
+            })
         });
         match alternative {
             Ok(lease) if action == Intervention::Replace => {
@@ -342,7 +434,7 @@ impl<'a, T: Transport> Race<'a, T> {
         }
         // A stall needs no such timer, because its check is periodic.
         if why == Why::Slow {
-            self.timers.postpone(now);
+            self.timers.postpone(now.into_std());
         }
         Step::Wait
     }

@@ -532,6 +532,6 @@ async fn the_future_of_a_call_is_small() {
     let fixture = Fixture::with([("press", QUICK)]);
     let call = call(Duration::from_secs(1));
     // It is copied into its box, and mimalloc's fast path ends at this size.
-    let size = size_of_val(&race::run(&fixture.pool, &fixture.pool.tries, &call));
+    let size = size_of_val(&race::run(&fixture.pool, &fixture.pool.tries, &call, None));
     assert!(size <= 1_024, "{size} bytes");
 }

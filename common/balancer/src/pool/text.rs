@@ -171,7 +171,7 @@ impl Pool<Mesh> {
             return Ok(lease);
         }
         if history.saw_busy() && !may_reuse_peer {
-            return self.balancer.lease_not_full(wanted, tried, now);
+            return self.balancer.lease_not_full(wanted, tried, None, now);
         }
         match self.balancer.lease_for(call.context.affinity.as_deref(), wanted, tried, now) {
             Err(NoLease::Exhausted) if may_reuse_peer => self.balancer.lease(wanted, excluded, now),

@@ -6,6 +6,7 @@ use std::{
     collections::{BinaryHeap, VecDeque},
 };
 
+use lineside_mesh::Forecast;
 use rand::Rng;
 
 use super::*;
@@ -59,6 +60,9 @@ struct Node {
     waiting: VecDeque<usize>,
     most: u32,
     done: u64,
+    /// How long one call occupies the node's link, and when that is free again.
+    transfer_us: u64,
+    link_free_at: u64,
 }
 
 struct World {
@@ -75,6 +79,10 @@ struct World {
     /// Between two calls of all callers together, on average, in microseconds.
     between: f64,
     lost: u64,
+    /// Whether the gateways know the links.
+    counts_links: bool,
+    /// The sum of all latencies.
+    waited: u64,
 }
 
 impl World {
@@ -96,6 +104,8 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             between: 1e6 / (speed * load),
             lost: 0,
+            counts_links: true,
+            waited: 0,
         };
         world.told = (0..kinds.len()).map(|node| world.load(node)).collect();
         world.after(0, What::Gossip);
@@ -131,19 +141,33 @@ impl World {
         let tried = &self.calls[call].tried;
         let add = add();
         let wanted = Wanted::Model(&add, None);
+        let forecast = |node| {
+            let mut forecast = Forecast::default();
+            forecast.time = Duration::from_micros(self.link_us(index(node)));
+            forecast.queued_calls =
+                self.link_us(index(node)).saturating_sub(1) / self.nodes[index(node)].transfer_us.max(1);
+            forecast
+        };
+        let links: Forecasts<'_> = self.counts_links.then_some(&forecast);
         let lease = if tried.is_empty() {
-            balancer.lease(wanted, tried, time)
+            balancer.lease_preferring_local(|| None, None, wanted, tried, links, time)
         } else {
-            balancer.lease_not_full(wanted, tried, time)
+            balancer.lease_not_full(wanted, tried, links, time)
         };
         // As failover does: three tries, or as many as nodes have room.
         let Some(lease) = lease.ok().filter(|_| tried.len() < 3) else {
             self.lost += u64::from(self.now > WARM_UP);
             return;
         };
-        let node = NAMES.iter().position(|name| id(name) == lease.node()).unwrap();
+        let node = index(lease.node());
         self.calls[call].lease = Some(lease);
-        self.after(WAY, What::Arrives { call, node });
+        let link_us = self.link_us(node);
+        self.nodes[node].link_free_at = self.now + link_us;
+        self.after(WAY + link_us, What::Arrives { call, node });
+    }
+
+    fn link_us(&self, node: usize) -> u64 {
+        self.nodes[node].link_free_at.saturating_sub(self.now) + self.nodes[node].transfer_us
     }
 
     fn run(&mut self, call: usize, node: usize) {
@@ -196,6 +220,7 @@ impl World {
             }
             What::Answered { call, node, load } => {
                 let took = self.now - self.calls[call].begun;
+                self.waited += took;
                 let load = self.told(node, load);
                 let took = Duration::from_micros(took);
                 self.report(call, Outcome::Answered { load, took });
@@ -237,6 +262,10 @@ impl World {
         let share = |(node, kind): (&Node, &Kind)| node.done as f64 / done as f64 / (kind.speed() / speed);
         self.nodes.iter().zip(&self.kinds).map(share).collect()
     }
+}
+
+fn index(node: NodeId) -> usize {
+    NAMES.iter().position(|name| id(name) == node).unwrap()
 }
 
 fn kinds(slots: [u32; 4], call_us: [u32; 4]) -> Vec<Kind> {
@@ -283,6 +312,39 @@ fn with_little_to_do_nobody_waits_and_with_too_much_nobody_gets_more_than_it_tak
             }
         }
     }
+}
+
+/// One gateway, and two equal nodes behind links on which a call takes so long.
+fn two_links(transfer_us: [u64; 2], call_us: u32, load: f64, counts_links: bool) -> World {
+    let mut world = World::new(Policy::LeastLoad, &[Kind { slots: 2, call_us, limit: 64 }; 2], load, 1);
+    world.gateways.truncate(1);
+    world.counts_links = counts_links;
+    (world.nodes[0].transfer_us, world.nodes[1].transfer_us) = transfer_us.into();
+    world.pass(WARM_UP + 1_000 * u64::from(call_us));
+    world
+}
+
+#[test]
+fn images_wait_for_the_local_node_where_that_is_sooner_than_the_cable() {
+    let [counted, ignored] = [true, false].map(|counts| two_links([0, 430_000], 20_000, 0.35, counts));
+    assert_eq!((counted.nodes[1].done, counted.lost), (0, 0));
+    assert!(2 * counted.waited < ignored.waited, "{} and {}", counted.waited, ignored.waited);
+}
+
+#[test]
+fn a_slow_link_still_gets_its_share_of_small_requests_and_of_a_slow_model() {
+    for (transfer_us, call_us) in [(2_000, 20_000), (430_000, 3_000_000)] {
+        let world = two_links([0, transfer_us], call_us, 0.8, true);
+        assert!(world.shares()[1] > 0.8 && world.lost == 0, "{:?} at {call_us}", world.shares());
+    }
+}
+
+#[test]
+fn busy_links_are_used_in_proportion_to_their_rates() {
+    // 217 calls a second, of the 220 that both links carry.
+    let world = two_links([5_000, 50_000], 8_000, 0.434, true);
+    let ratio = world.nodes[0].done as f64 / world.nodes[1].done as f64;
+    assert!((9.0..14.0).contains(&ratio) && world.lost == 0, "{ratio}, {} lost", world.lost);
 }
 
 impl World {

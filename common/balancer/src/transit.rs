@@ -1,0 +1,49 @@
+//! A request's way over the network: whose share of a link it uses, and how long that took.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+/// Names a call's caller to the pool, and receives the call's times on the network.
+#[derive(Debug, Default)]
+pub struct Transit {
+    pub(crate) caller: u64,
+    pub(crate) wait_us: AtomicU64,
+    pub(crate) transfer_us: AtomicU64,
+    pub(crate) delay_us: AtomicU64,
+}
+
+impl Transit {
+    /// Creates the record of one request. Each `caller` gets an equal share of a busy link.
+    #[inline]
+    #[must_use]
+    pub const fn new(caller: u64) -> Self {
+        Self {
+            caller,
+            wait_us: AtomicU64::new(0),
+            transfer_us: AtomicU64::new(0),
+            delay_us: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns how long the successful attempt waited for its link, in microseconds.
+    #[inline]
+    #[must_use]
+    pub fn wait_us(&self) -> u64 {
+        self.wait_us.load(Relaxed)
+    }
+
+    /// Returns how long its request and its response then took between the machines, in microseconds.
+    #[inline]
+    #[must_use]
+    pub fn transfer_us(&self) -> u64 {
+        self.transfer_us.load(Relaxed)
+    }
+
+    /// Returns for how long a working link has held up a call that has no response. That time is no sign of a hang.
+    #[must_use]
+    pub fn delay(&self) -> Duration {
+        Duration::from_micros(self.delay_us.load(Relaxed))
+    }
+}
