@@ -25,7 +25,10 @@ use hyper::body::{Body, Frame, SizeHint};
 use lineside_gateway_core::{
     admission::capacity::Connection,
     config::GatewayConfig,
-    transport::body::{BodyError, OutBody},
+    transport::{
+        body::{BodyError, OutBody},
+        upload,
+    },
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -262,6 +265,9 @@ pub(crate) struct WatchedStream {
     reading: Option<(u64, Instant)>,
     write_alarm: Alarm,
     writing_until: Option<Instant>,
+    /// Until when a response that the client is slow to read keeps the connection from counting as idle. It moves for as
+    /// long as the client keeps the minimum rate.
+    download_until: Option<Instant>,
     /// Our own words in the place of hyper's.
     words: Bytes,
     closing: Option<Closing>,
@@ -286,6 +292,7 @@ impl WatchedStream {
             reading: None,
             write_alarm: Alarm::default(),
             writing_until: None,
+            download_until: None,
             words: Bytes::new(),
             closing: None,
             _permit: place,
@@ -313,6 +320,7 @@ impl WatchedStream {
             _ => Instant::now() + allowed,
         };
         self.reading = Some((turn, until));
+        let until = self.download_until.map_or(until, |download| download.max(until));
         if self.read_alarm.poll(cx, until) {
             Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent nothing in time")))
         } else {
@@ -342,6 +350,21 @@ impl WatchedStream {
         } else {
             Poll::Pending
         }
+    }
+
+    /// Watches a write of a response, and gives the client time for what it has read.
+    fn watch_download(
+        &mut self,
+        cx: &mut Context<'_>,
+        outcome: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let latest = || Instant::now() + self.patience.write;
+        self.download_until = match (&outcome, self.download_until) {
+            (Poll::Pending, None) => Some(latest()),
+            (Poll::Ready(Ok(bytes)), Some(until)) => Some(latest().min(until + upload::time_for(*bytes))),
+            (_, until) => until,
+        };
+        self.watch_write(cx, outcome)
     }
 
     fn poll_words(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -436,7 +459,7 @@ impl AsyncWrite for WatchedStream {
             return Poll::Ready(Ok(bytes.len()));
         }
         let outcome = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.watch_write(cx, outcome)
+        self.watch_download(cx, outcome)
     }
 
     fn poll_write_vectored(
@@ -452,7 +475,7 @@ impl AsyncWrite for WatchedStream {
             return Poll::Ready(Ok(only.len()));
         }
         let outcome = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.watch_write(cx, outcome)
+        self.watch_download(cx, outcome)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -461,9 +484,13 @@ impl AsyncWrite for WatchedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_words(cx))?;
-        self.watch_idle(cx);
         // Under TLS, what was written may wait here for the client.
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
+        // The keep-alive timeout starts at the end of a download.
+        if outcome.is_ready() && self.download_until.take().is_some() {
+            self.reading = None;
+        }
+        self.watch_idle(cx);
         self.watch_write(cx, outcome)
     }
 

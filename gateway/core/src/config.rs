@@ -20,6 +20,9 @@ use lineside_gateway_upstream::config::RoutingConfig;
 
 use network::Network;
 
+/// The default of [`GatewayConfig::chunked_deadline`].
+pub(crate) const CHUNKED_DEADLINE: Duration = Duration::from_secs(600);
+
 /// Who is let in over HTTP and gRPC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeysMode {
@@ -243,7 +246,7 @@ impl Default for GatewayConfig {
             slow_start: Duration::from_secs(10),
             routing: RoutingConfig::default(),
             bodies_bytes_max: 1 << 30,
-            chunked_deadline: Duration::from_secs(600),
+            chunked_deadline: CHUNKED_DEADLINE,
             first_byte_max: Duration::from_secs(10),
             head_max: Duration::from_secs(10),
             body_idle_max: Duration::from_secs(10),

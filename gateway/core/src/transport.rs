@@ -11,3 +11,4 @@ pub mod response;
 pub mod self_wake;
 pub mod shared_memory;
 pub mod tls;
+pub mod upload;

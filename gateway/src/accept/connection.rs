@@ -73,11 +73,11 @@ const RESETS_MAX: usize = 20;
 const ERRORS_MAX: usize = 128;
 
 /// How often an HTTP/2 client must show that it is there. A machine that lost its cable is noticed after this and
-/// [`PING_MAX`], whether or not a request runs.
+/// the timeout of [`Socket::prepare_for_pings`], whether or not a request runs.
 const PING_EVERY: Duration = Duration::from_secs(20);
 
-/// How long it may take for that.
-const PING_MAX: Duration = Duration::from_secs(10);
+/// How long it may take for that. A slow client first has to read the megabytes in its socket's buffer.
+const PING_MAX: Duration = Duration::from_secs(120);
 
 /// How long a client has to take leave after it was told that the connection ends and nothing of its runs.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
@@ -270,6 +270,7 @@ impl HttpConn {
 
     async fn http2(self, socket: Socket) {
         let Self { shard, serves, origin, patience, closing, place } = self;
+        socket.prepare_for_pings();
         let stream = WatchedStream::new(socket, Protocol::Http2, patience, place);
         let guard = stream.guard();
         let streams = Streams::new(patience.write);

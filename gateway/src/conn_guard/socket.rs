@@ -20,6 +20,27 @@ pub(crate) enum Socket {
     Tls(Box<Encrypted>),
 }
 
+impl Socket {
+    /// Has Linux tell a lost machine from a slow client, whose ping waits behind a response.
+    pub(crate) fn prepare_for_pings(&self) {
+        #[cfg(target_os = "linux")]
+        {
+            /// How long sent bytes may stay unacknowledged: as long as a response may stay unread.
+            const UNACKNOWLEDGED_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+            /// The unsent bytes that the kernel takes: 8 s at the minimum rate, instead of a minute.
+            const UNSENT_BYTES_MAX: u32 = 512 << 10;
+
+            let socket = socket2::SockRef::from(match self {
+                Self::Plain(stream) => stream,
+                Self::Tls(tls) => tls.stream.get_ref().0,
+            });
+            // Without them, the ping's own timeout applies.
+            drop(socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)));
+            drop(socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
+        }
+    }
+}
+
 impl AsyncRead for Socket {
     fn poll_read(
         self: Pin<&mut Self>,

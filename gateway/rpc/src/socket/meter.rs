@@ -8,7 +8,10 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use lineside_gateway_core::transport::body::{MemoryBudget, Reservation};
+use lineside_gateway_core::transport::{
+    body::{MemoryBudget, Reservation},
+    upload::time_for,
+};
 use lineside_wire::Fault;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -55,6 +58,12 @@ impl Meter {
         state.room.grow(bytes)
     }
 
+    /// A ping waits behind a long message, so a client that reads at the minimum rate does not count as silent.
+    fn sent(&self, bytes: usize, now: Instant) {
+        let mut state = self.state();
+        state.heard = now.min(state.heard + time_for(bytes));
+    }
+
     /// A message is complete: its room goes on with it. What was read ahead of the next one, less than a buffer, goes
     /// along.
     pub(super) fn take(&self) -> Reservation {
@@ -90,7 +99,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, bytes)
+        let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
+        self.meter.sent(written, Instant::now());
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
