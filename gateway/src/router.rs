@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
 use lineside_gateway_api::{fields, infer, ollama, openai, predict, rerank, rest, tokenize};
 use lineside_gateway_core::{
@@ -34,6 +34,7 @@ use lineside_gateway_core::{
         compression, explain,
         headers::{self, OptionalHeaders as _},
         response::HttpResponse,
+        upload::UploadTimes,
     },
 };
 use lineside_gateway_grpc as grpc;
@@ -148,7 +149,7 @@ async fn exchange(
         exchange.state.body_read = body::skim(&mut body).await;
     }
     exchange.count(&outcome);
-    exchange.finish(outcome, std::mem::take(&mut head.headers))
+    exchange.finish(outcome, head)
 }
 
 impl<'a> Exchange<'a> {
@@ -303,7 +304,8 @@ impl<'a> Exchange<'a> {
     }
 
     /// Writes the head of the answer, and counts it.
-    fn finish(&mut self, outcome: Result<HttpResponse, Rejection>, reused: HeaderMap) -> Response<OutBody> {
+    fn finish(&mut self, outcome: Result<HttpResponse, Rejection>, head: &mut Parts) -> Response<OutBody> {
+        let reused = std::mem::take(&mut head.headers);
         self.finished = true;
         let (flight, mut response) = match outcome {
             Ok(answer) => {
@@ -327,10 +329,11 @@ impl<'a> Exchange<'a> {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if self.explains {
-            explain::write(
+            explain::write_with_upload(
                 headers,
                 self.state.id.to_str().unwrap_or_default(),
                 flight.as_ref(),
+                head.extensions.get::<UploadTimes>().map(|upload| upload.duration).unwrap_or_default(),
                 self.state.arrived.elapsed(),
             );
         }
@@ -447,6 +450,7 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
                 &mut others,
                 crate::upstream_report::UpstreamReport::of(&shard.shared.routing, &*shard.cluster),
             );
+            metrics::register_links(&mut others, &shard.cluster.links(), &members.members);
             if let Some(stations) = shard.services.stations() {
                 stations.register_metrics(&mut others);
             }

@@ -13,6 +13,7 @@
 //!
 //! This file is the driver; the modules are pure.
 
+mod links;
 mod machine;
 mod network;
 mod rejections;
@@ -38,6 +39,7 @@ use tokio::{
 };
 
 use crate::config::Config;
+use links::SlowLinks;
 use network::Unreachable;
 use rejections::Rejections;
 use survey::Survey;
@@ -89,6 +91,7 @@ impl HealthMonitor {
         let mut differences = Differences::default();
         let mut rejections = Rejections::default();
         let mut unreachable = Unreachable::default();
+        let mut slow_links = SlowLinks::default();
         let mut roster = self.cluster_state.roster();
         let mut survey = Survey::of(roster.rows());
         loop {
@@ -102,6 +105,7 @@ impl HealthMonitor {
             self.publish(subject::VERSIONS, differences.check(&survey, now));
             let last_dial = |node| self.addresses.failure(node);
             self.publish(subject::NETWORK, unreachable.check(roster.rows(), last_dial, now));
+            self.publish(subject::LINKS, slow_links.check(roster.rows(), &self.cluster_state.links(), now));
             if let Some(gateway) = &self.gateway {
                 self.publish(
                     subject::REQUESTS,

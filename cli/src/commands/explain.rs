@@ -52,7 +52,7 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 34] = [
     (
         "REQUEST_TIMEOUT",
         408,
-        "the body stalled for 10 s or was incomplete at `gateway.deadline`",
+        "the body stalled for 10 s, was slower than 64 KiB/s, or outlasted a set `gateway.deadline`",
         "send as many bytes as Content-Length says, and check the network",
     ),
     (
@@ -216,7 +216,7 @@ const fn of_fault(code: FaultCode) -> (&'static str, &'static str) {
             "`lineside models` shows why; retry while it loads",
         ),
         FaultCode::Busy => (
-            "the nodes or the gateway are full",
+            "the nodes, their links or the gateway are full",
             "retry after `retry_after_ms`; more nodes or larger batches help",
         ),
         FaultCode::DeadlineExceeded => ("timed out before the model ran", "raise the timeout, or add nodes"),

@@ -8,8 +8,11 @@ use std::{
 use anyhow::Context as _;
 use clap::Args;
 use futures_util::StreamExt as _;
+use lineside_certs::roles;
 use lineside_client::{Client, Standing};
-use lineside_wire::{MemberRow, MembersResult, ModelState, wall_clock};
+use lineside_mesh::{LinkReport, LinkStatistics};
+use lineside_wire::{Empty, MemberRow, MembersResult, ModelState, wall_clock};
+use serde::Serialize;
 
 use super::connect::{ConnectArgs, label, members};
 use crate::{
@@ -44,7 +47,7 @@ impl MembersArgs {
             if watch {
                 follow(client, output).await
             } else {
-                let list = members(client).await?;
+                let list = Listing::of(client, members(client).await?).await;
                 match output {
                     Format::Json => output::json(&list)?,
                     Format::Table => output::data(table(&list, now()))?,
@@ -55,6 +58,24 @@ impl MembersArgs {
     }
 }
 
+/// The members, and the links to them from the member that lists them.
+#[derive(Serialize)]
+struct Listing {
+    #[serde(flatten)]
+    list: MembersResult,
+    #[serde(flatten)]
+    links: LinkReport,
+}
+
+impl Listing {
+    async fn of(client: &Client, list: MembersResult) -> Self {
+        // A member of an earlier release measures no links.
+        let links =
+            client.ask_member(list.answered_by, roles::MEMBER_LINKS, &Empty {}).await.unwrap_or_default();
+        Self { list, links }
+    }
+}
+
 /// Shows every list that comes; as JSON, one document per line. Ends with the reader of stdout, or by ctrl-C.
 async fn follow(client: &Client, output: Format) -> Outcome {
     let on_terminal = io::stdout().is_terminal();
@@ -62,7 +83,7 @@ async fn follow(client: &Client, output: Format) -> Outcome {
     let mut first = true;
     while let Some(told) = lists.next().await {
         let list = match told {
-            Ok(list) => list,
+            Ok(list) => Listing::of(client, list).await,
             Err(error) => {
                 output::note(format_args!("cannot get the member list, retrying: {error}"));
                 continue;
@@ -94,10 +115,10 @@ fn now() -> u64 {
     wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-fn table(list: &MembersResult, now: u64) -> Table {
+fn table(Listing { list, links }: &Listing, now: u64) -> Table {
     let head = [
         "NODE", "ADDR", "STATE", "ROLE", "MODELS", "INFLIGHT", "P95", "ERR%", "CERT", "TRUST", "CLOCK",
-        "SEEN", "VERSION",
+        "SEEN", "VERSION", "LINK",
     ];
     let newest = newest_trust(&list.members);
     let mut table = Table::new(head).right([5, 6, 7]);
@@ -117,6 +138,7 @@ fn table(list: &MembersResult, now: u64) -> Table {
             row.clock_ahead_ms.map(ahead).unwrap_or_default(),
             ago(Duration::from_millis(row.seen_ms_ago)),
             member.map(|member| member.software.clone()).unwrap_or_default(),
+            links.to(row.node).and_then(LinkStatistics::rate_text).unwrap_or_default(),
         ]);
     }
     table
@@ -202,13 +224,14 @@ mod tests {
         weld.clock_ahead_ms = Some(-720_000);
         weld.member.as_mut().unwrap().trust.number = 6;
         weld.member.as_mut().unwrap().gateway = true;
-        let text = table(&rows::list(vec![press, weld]), 50).to_string();
+        let text = table(&Listing { list: rows::list(vec![press, weld]), links: LinkReport::default() }, 50)
+            .to_string();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(
             lines[0],
             [
                 "NODE", "ADDR", "STATE", "ROLE", "MODELS", "INFLIGHT", "P95", "ERR%", "CERT", "TRUST",
-                "CLOCK", "SEEN", "VERSION"
+                "CLOCK", "SEEN", "VERSION", "LINK"
             ]
         );
         assert_eq!(
@@ -226,7 +249,8 @@ mod tests {
                 "7",
                 "-",
                 "now",
-                "0.1.0"
+                "0.1.0",
+                "-"
             ]
         );
         assert_eq!(
@@ -244,7 +268,8 @@ mod tests {
                 "6<7",
                 "-12m",
                 "5m",
-                "0.1.0"
+                "0.1.0",
+                "-"
             ]
         );
     }

@@ -22,7 +22,7 @@ const METRIC_GROUPS: &[(&str, &str)] = &[
     ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
-    ("members", "degraded diagnostics member node_ clock_ gossip_ discovery_ backup_"),
+    ("members", "degraded diagnostics member node_ link_ clock_ gossip_ discovery_ backup_"),
     ("certificates", "ca_ certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
     ("stations", "station_"),

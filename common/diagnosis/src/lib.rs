@@ -32,6 +32,8 @@ pub mod subject {
     pub const MACHINE: &str = "machine";
     /// A member cannot connect to another one that is alive.
     pub const NETWORK: &str = "network";
+    /// The link to a node is too slow for its requests.
+    pub const LINKS: &str = "links";
     /// keepalived does not check a gateway, so the virtual IP cannot move there.
     pub const VIRTUAL_IP: &str = "virtual_ip";
     /// A certificate was not renewed.

@@ -22,7 +22,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use lineside_balancer::InferCall;
+use lineside_balancer::{InferCall, Transit};
 use lineside_wire::{
     EngineInfo, Executed, Fault, FaultCode, Limits, ModelInfo, ModelState, ModelVersion, RolloutState,
     Standing, Task, TaskInfo,
@@ -67,7 +67,8 @@ pub(crate) fn is_large(call: &InferCall) -> bool {
 }
 
 /// The timeouts of one large request, and whether it has made progress.
-pub(crate) struct LargeRequest {
+pub(crate) struct LargeRequest<'a> {
+    transit: &'a Transit,
     /// Until a chunk has finished, so that a stuck model fails as early as for any request.
     deadline: Instant,
     /// Of each later chunk.
@@ -78,9 +79,15 @@ pub(crate) struct LargeRequest {
     has_progress: AtomicBool,
 }
 
-impl LargeRequest {
-    pub(crate) const fn new(deadline: Instant, timeout: Duration, latest: Instant, is_job: bool) -> Self {
-        Self { deadline, timeout, latest, is_job, has_progress: AtomicBool::new(false) }
+impl<'a> LargeRequest<'a> {
+    pub(crate) const fn new(
+        deadline: Instant,
+        timeout: Duration,
+        latest: Instant,
+        is_job: bool,
+        transit: &'a Transit,
+    ) -> Self {
+        Self { transit, deadline, timeout, latest, is_job, has_progress: AtomicBool::new(false) }
     }
 
     /// Returns the deadline of a chunk, or of a route's target, that is called now.
@@ -100,7 +107,7 @@ impl LargeRequest {
         slow: Option<(Instant, &AtomicBool)>,
     ) -> Result<Inferred, InferenceError> {
         let Some((splitter, _room)) = plan(dispatcher, call).await? else {
-            return infer_watched(dispatcher, call, slow).await;
+            return infer_watched(dispatcher, call, self.transit, slow).await;
         };
         let mut running = pin!(self.run_on_one_version(dispatcher, call, splitter));
         if let Some((at, is_slow)) = slow {
@@ -144,7 +151,7 @@ impl LargeRequest {
         }
         tracing::debug!(model = %call.params.model, "the chunks of a request do not fit together: it runs whole");
         let whole = InferCall { deadline: self.deadline(), ..call.clone() };
-        infer_on_cluster(dispatcher, &whole).await.map_err(|error| self.explained(error))
+        infer_on_cluster(dispatcher, &whole, self.transit).await.map_err(|error| self.explained(error))
     }
 
     /// Runs all chunks, and notes their version. `None` if the request must run whole.
@@ -209,7 +216,7 @@ impl LargeRequest {
         let until = now + chunk.call.deadline.saturating_duration_since(now).min(self.timeout) / 2;
         let mut was_lost = false;
         loop {
-            let outcome = infer_on_cluster(dispatcher, &chunk.call).await;
+            let outcome = infer_on_cluster(dispatcher, &chunk.call, self.transit).await;
             let mut error = match outcome {
                 Ok(inferred) => return Ok((chunk, inferred)),
                 Err(error) => error,

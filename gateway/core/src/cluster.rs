@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use lineside_balancer::{CallError, InferCall, InferReply, Panic, Roster, TextCall, TextStream, TryCounts};
+use lineside_balancer::{
+    CallError, InferCall, InferReply, LinkReport, Panic, Roster, TextCall, TextStream, Transit, TryCounts,
+};
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
@@ -64,6 +66,16 @@ pub trait InferenceBackend {
     /// As [`Self::infer`], for a caller that needs the call again if it fails.
     fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
         self.infer(call.clone())
+    }
+
+    /// As [`Self::infer_borrowed`], for the caller of `transit`, which receives the call's times on the network.
+    fn infer_tracked<'a>(
+        &'a self,
+        call: &'a InferCall,
+        transit: &'a Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        let _ = transit;
+        self.infer_borrowed(call)
     }
 
     /// Starts a generation, on as many nodes as it takes, but not on the `excluded`. Dropping the stream cancels it.
@@ -208,6 +220,11 @@ pub trait Telemetry {
     /// Whether so many nodes rest that they are called all the same, for the metrics; `None` where nobody chooses nodes.
     fn panic(&self) -> Option<Panic> {
         None
+    }
+
+    /// The links from this process to other members, for the metrics.
+    fn links(&self) -> LinkReport {
+        LinkReport::default()
     }
 
     /// How this process follows its cluster, for the metrics; `None` where it does not.

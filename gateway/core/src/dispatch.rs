@@ -13,7 +13,7 @@ use std::{
     task::{Poll, ready},
 };
 
-use lineside_balancer::{Alarm, CallError, InferCall, InferReply, TextCall, TextStream};
+use lineside_balancer::{Alarm, CallError, InferCall, InferReply, TextCall, TextStream, Transit};
 use lineside_wire::{Executed, Fault, FaultCode, ModelName, NodeId, summary::Summary};
 use tokio::time::Instant;
 
@@ -103,14 +103,16 @@ impl From<InferenceError> for Rejection {
 pub(crate) fn infer_on_cluster(
     dispatcher: &Dispatcher,
     call: &InferCall,
+    transit: &Transit,
 ) -> impl Future<Output = Result<Inferred, InferenceError>> {
-    infer_watched(dispatcher, call, None)
+    infer_watched(dispatcher, call, transit, None)
 }
 
 /// The same. At the time in `slow` it sets that flag and wakes its task, which saves the caller a timer of its own.
 pub(crate) async fn infer_watched(
     dispatcher: &Dispatcher,
     call: &InferCall,
+    transit: &Transit,
     mut slow: Option<(Instant, &AtomicBool)>,
 ) -> Result<Inferred, InferenceError> {
     let Dispatcher { cluster, tracer, .. } = dispatcher;
@@ -121,7 +123,7 @@ pub(crate) async fn infer_watched(
     let call = traced.as_deref().unwrap_or(call);
     // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
     let (mut alarm, latest) = (Alarm::default(), call.deadline + GRACE);
-    let mut reply = cluster.infer_borrowed(call);
+    let mut reply = cluster.infer_tracked(call, transit);
     let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
     let reply = poll_fn(|cx| match reply.as_mut().poll(cx) {
         Poll::Pending => {
@@ -140,7 +142,12 @@ pub(crate) async fn infer_watched(
                 tracer.traced_response(span, &reply.report);
             }
             match dispatcher.bodies.reserve(reply.payload.len()) {
-                Ok(room) => Ok(Inferred { flight: Flight::from(&reply.report), reply, room, summary: None }),
+                Ok(room) => Ok(Inferred {
+                    flight: Flight::from(&reply.report).with_transit(transit),
+                    reply,
+                    room,
+                    summary: None,
+                }),
                 Err(fault) => Err(InferenceError {
                     call: Some((Some(reply.report.node), reply.report.attempts)),
                     is_known: true,
@@ -164,6 +171,7 @@ pub(crate) fn note_timeouts(
     dispatcher: &Dispatcher,
     model: &ModelName,
     begun: Instant,
+    transit: &Transit,
     error: Option<&InferenceError>,
 ) {
     match error {
@@ -172,7 +180,7 @@ pub(crate) fn note_timeouts(
         Some(InferenceError { fault, is_known: true, .. })
             if matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning) =>
         {
-            dispatcher.timeouts.timed_out(model, begun, Instant::now());
+            dispatcher.timeouts.timed_out(model, begun + transit.delay(), Instant::now());
         }
         Some(_) => {}
     }

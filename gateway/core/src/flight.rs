@@ -4,6 +4,7 @@ pub mod source;
 
 use std::sync::Arc;
 
+use lineside_balancer::Transit;
 use lineside_wire::{NodeId, RunReport};
 use serde::Serialize;
 
@@ -16,6 +17,10 @@ pub struct Flight {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     pub attempts: u8,
+    /// The wait for the link to the node.
+    pub link_us: u64,
+    /// The time of the request and the response between gateway and node.
+    pub transfer_us: u64,
     pub queue_us: u64,
     pub run_us: u64,
     batch: u32,
@@ -30,14 +35,38 @@ pub struct Flight {
 impl From<&RunReport> for Flight {
     fn from(report: &RunReport) -> Self {
         let RunReport { node, attempts, queue_us, run_us, batch, .. } = *report;
-        Self { node: Some(node), attempts, queue_us, run_us, batch, source: None, verdict: None }
+        Self {
+            node: Some(node),
+            attempts,
+            link_us: 0,
+            transfer_us: 0,
+            queue_us,
+            run_us,
+            batch,
+            source: None,
+            verdict: None,
+        }
     }
 }
 
 impl Flight {
     /// One that brought no response.
     pub const fn failed(node: Option<NodeId>, attempts: u8) -> Self {
-        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0, source: None, verdict: None }
+        Self {
+            node,
+            attempts,
+            link_us: 0,
+            transfer_us: 0,
+            queue_us: 0,
+            run_us: 0,
+            batch: 0,
+            source: None,
+            verdict: None,
+        }
+    }
+
+    pub(crate) fn with_transit(self, transit: &Transit) -> Self {
+        Self { link_us: transit.wait_us(), transfer_us: transit.transfer_us(), ..self }
     }
 
     pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {

@@ -24,7 +24,7 @@ mod tokenize;
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_balancer::InferCall;
+use lineside_balancer::{InferCall, Transit};
 use lineside_wire::{CallContext, Fault, InferParams, ModelName, PayloadBuilder};
 use tokio::time::Instant;
 
@@ -42,6 +42,7 @@ use crate::{
     request_context::RequestState,
     routing::escalation::Escalation,
     telemetry::{metrics::Outcome, observe},
+    transport::upload::UploadTimes,
 };
 pub use aliases::effort_of_word;
 pub use fields::{FIELDS_MAX, Field, IgnoredFields, Treatment, check as check_fields, check_members};
@@ -155,12 +156,22 @@ pub struct Inference<'a> {
     pub envelope: Envelope,
     /// Of an HTTP request, whose response tells what is left of the limits, and which is counted by its model.
     state: Option<&'a mut RequestState>,
+    transit: Transit,
+    /// What the upload has added to the default timeout.
+    extension: Duration,
 }
 
 impl<'a> Inference<'a> {
     /// Binds the service to a request whose caller is authenticated.
     pub const fn new(gateway: &'a Arc<Gateway>, caller: &'a Caller, envelope: Envelope) -> Self {
-        Self { gateway, caller, envelope, state: None }
+        Self {
+            gateway,
+            caller,
+            envelope,
+            state: None,
+            transit: Transit::new(caller.charged.link_share()),
+            extension: Duration::ZERO,
+        }
     }
 
     /// The gateway's limits and metrics, which outlive this request.
@@ -175,6 +186,20 @@ impl<'a> Inference<'a> {
             state.ignored.extend(fields);
         }
         self
+    }
+
+    /// The same for a request whose upload has extended the default timeout.
+    #[must_use]
+    pub const fn after_upload(mut self, upload: UploadTimes) -> Self {
+        self.extension = upload.extension;
+        self
+    }
+
+    /// Returns the request's deadline. `timeout` is the one that its body names, which includes the upload.
+    fn deadline(&self, timeout: Option<Duration>) -> Instant {
+        let deadline = self.envelope.deadline(self.shared(), timeout);
+        let is_named = timeout.is_some() || self.envelope.timeout.is_some();
+        if is_named || self.extension.is_zero() { deadline } else { deadline + self.extension }
     }
 
     pub(crate) fn over_http(self, state: &'a mut RequestState) -> Self {
@@ -251,7 +276,7 @@ impl<'a> Inference<'a> {
             context.priority = priority;
         }
         context.session = session.or(context.session);
-        let deadline = self.envelope.deadline(self.shared(), timeout);
+        let deadline = self.deadline(timeout);
         if timeout.is_some() {
             self.envelope.timeout = timeout;
         }
@@ -259,18 +284,18 @@ impl<'a> Inference<'a> {
     }
 
     /// Returns the timeouts of a call that may run in chunks. One that somebody has set limits the whole.
-    fn large_request(&self, call: &InferCall) -> LargeRequest {
+    fn large_request(&self, call: &InferCall) -> LargeRequest<'_> {
         let Envelope { arrived, timeout, job_timeout, stream_deadline, .. } = self.envelope;
         let config = self.shared().config();
         let is_named = timeout.is_some() || job_timeout.is_some() || stream_deadline.is_some();
         let latest = if is_named { call.deadline } else { arrived + config.chunked_deadline };
-        LargeRequest::new(call.deadline, config.deadline, latest, job_timeout.is_some())
+        LargeRequest::new(call.deadline, config.deadline, latest, job_timeout.is_some(), &self.transit)
     }
 
     async fn call_large(&self, call: &InferCall, begun: Instant) -> Result<Inferred, InferenceError> {
         let (dispatcher, large) = (&self.gateway.dispatcher, self.large_request(call));
         let outcome = large.infer(dispatcher, call, None).await;
-        note_timeouts(dispatcher, &call.params.model, begun, outcome.as_ref().err());
+        note_timeouts(dispatcher, &call.params.model, begun, &self.transit, outcome.as_ref().err());
         outcome
     }
 
@@ -284,8 +309,14 @@ impl<'a> Inference<'a> {
         let mut outcome = match (&route, &self.envelope.escalation) {
             (None, None) if is_large(call) => Box::pin(self.call_large(call, begun)).await,
             (None, None) => {
-                let outcome = infer_on_cluster(&self.gateway.dispatcher, call).await;
-                note_timeouts(&self.gateway.dispatcher, &call.params.model, begun, outcome.as_ref().err());
+                let outcome = infer_on_cluster(&self.gateway.dispatcher, call, &self.transit).await;
+                note_timeouts(
+                    &self.gateway.dispatcher,
+                    &call.params.model,
+                    begun,
+                    &self.transit,
+                    outcome.as_ref().err(),
+                );
                 outcome
             }
             (None, Some(escalation)) => return Err(escalation.without_route().into()),

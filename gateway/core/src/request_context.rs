@@ -29,6 +29,7 @@ use crate::{
         body::{self, BodyLimits, Collected, InBody, Reservation},
         compression, headers,
         shared_memory::Access,
+        upload::{Upload, UploadTimes},
     },
 };
 
@@ -90,7 +91,14 @@ impl<'a> RequestContext<'a> {
     pub fn deadline(&self, timeout: Option<Duration>) -> Instant {
         let envelope =
             Envelope { job_timeout: self.job_timeout, ..Envelope::new(self.state.arrived, self.timeout) };
-        envelope.deadline(&self.gateway.shared, timeout)
+        let deadline = envelope.deadline(&self.gateway.shared, timeout);
+        let upload = self.head.extensions.get::<UploadTimes>().filter(|_| timeout.is_none());
+        upload.map_or(deadline, |upload| deadline + upload.extension)
+    }
+
+    /// How long its body took, once that is read.
+    pub fn upload(&self) -> UploadTimes {
+        self.head.extensions.get().copied().unwrap_or_default()
     }
 
     /// Returns the inference service for this request.
@@ -99,7 +107,9 @@ impl<'a> RequestContext<'a> {
     /// The affinity or the part number in the headers is invalid.
     pub fn inference(&mut self) -> Result<Inference<'_>, Rejection> {
         let envelope = self.envelope()?;
-        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
+        Ok(Inference::new(self.gateway, self.caller, envelope)
+            .after_upload(self.upload())
+            .over_http(self.state))
     }
 
     /// As [`Self::inference`], and frees the headers: they are slices of a read buffer, which a waiting request need not
@@ -111,7 +121,9 @@ impl<'a> RequestContext<'a> {
         let envelope = self.envelope()?;
         self.head.headers.clear();
         self.head.uri = Uri::default();
-        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
+        Ok(Inference::new(self.gateway, self.caller, envelope)
+            .after_upload(self.upload())
+            .over_http(self.state))
     }
 
     fn envelope(&self) -> Result<Envelope, Rejection> {
@@ -144,14 +156,28 @@ impl<'a> RequestContext<'a> {
             deadline: self.deadline(None),
             is_named: self.timeout.is_some(),
         };
+        let mut upload = Upload::of_request(&config, self.timeout.or(self.job_timeout), self.state.arrived);
         drop(config);
         let room = &self.gateway.shared.bodies;
         let collected = match packed {
-            None => body::collect(self.body, limits, room, headers::tensors_at(&self.head.headers)).await,
-            Some(encoding) => Box::pin(compression::collect(self.body, encoding, limits, room))
+            None => {
+                body::collect_upload(
+                    self.body,
+                    limits,
+                    &mut upload,
+                    room,
+                    headers::tensors_at(&self.head.headers),
+                )
+                .await
+            }
+            Some(encoding) => Box::pin(compression::collect(self.body, encoding, limits, &mut upload, room))
                 .await
                 .map(|(bytes, room)| (bytes.into(), room)),
         };
+        // A body in one piece has taken no time, and its request is spared the allocation.
+        if !upload.times().duration.is_zero() {
+            self.head.extensions.insert(upload.times());
+        }
         (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
         let (bytes, room) = collected?;
         let json_length = headers::json_length(&self.head.headers, bytes.length()).ok().flatten();

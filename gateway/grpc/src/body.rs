@@ -13,7 +13,10 @@ use lineside_gateway_core::{
     endpoints,
     gateway::shared::Shared,
     telemetry::metrics::CLIENT_GONE,
-    transport::body::{BodyError, MemoryBudget, Reservation},
+    transport::{
+        body::{BodyError, MemoryBudget, Reservation},
+        upload::{Upload, UploadTimes},
+    },
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::{Instant, Sleep};
@@ -34,6 +37,8 @@ struct State {
     reserved: Option<Reservation>,
     /// Bytes that came since the last [`Held::take`].
     received: u64,
+    /// Set for a call with one inference. The messages of a stream have no deadline until they are complete.
+    upload: Option<Upload>,
 }
 
 impl Held {
@@ -45,10 +50,21 @@ impl Held {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn follow(&self, upload: Upload) {
+        self.state().upload = Some(upload);
+    }
+
+    pub(super) fn upload(&self) -> UploadTimes {
+        self.state().upload.as_ref().map(Upload::times).unwrap_or_default()
+    }
+
     /// Takes room for bytes that have come.
     fn received(&self, bytes: usize) -> Result<(), Fault> {
         let mut state = self.state();
         state.received += bytes as u64;
+        if let Some(upload) = &mut state.upload {
+            upload.on_bytes(bytes, Instant::now());
+        }
         match &mut state.reserved {
             Some(reserved) => reserved.grow(bytes),
             none => {
@@ -174,7 +190,9 @@ impl<B> WatchedBody<B> {
         let since = *self.quiet_since.get_or_insert_with(Instant::now);
         let pause = if self.framing.is_between() { bounds.between_max } else { bounds.pause_max };
         let quiet_until = since + pause;
-        let until = bounds.deadline.map_or(quiet_until, |deadline| deadline.min(quiet_until));
+        let until = bounds
+            .deadline
+            .map_or(quiet_until, |deadline| (deadline + self.held.upload().extension).min(quiet_until));
         let alarm = self.alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         if alarm.deadline() != until {
             alarm.as_mut().reset(until);

@@ -228,8 +228,8 @@ impl CallState {
         latest: Option<Instant>,
     ) -> Result<TensorResponse, Status> {
         let (mut logged, envelope) = self.begin(&message, calls, latest);
-        let inferred =
-            self.run_logged(Inference::new(&self.gateway, caller, envelope), message, &mut logged).await;
+        let inference = Inference::new(&self.gateway, caller, envelope).after_upload(self.held.upload());
+        let inferred = self.run_logged(inference, message, &mut logged).await;
         self.end_logged(logged, &inferred);
         inferred
     }

@@ -43,7 +43,7 @@ use lineside_gateway_core::{
     admission::auth::Origin,
     errors::Rejection,
     gateway::Gateway,
-    transport::{body::OutBody, explain, headers},
+    transport::{body::OutBody, explain, headers, upload::Upload},
 };
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
@@ -117,7 +117,14 @@ pub fn answer<'a>(
         }
         if explain {
             let flight = state.as_ref().ok().and_then(|state| state.flight());
-            explain::write(headers, id.to_str().unwrap_or_default(), flight, arrived.elapsed());
+            let upload = state.as_ref().map(|state| state.held.upload().duration).unwrap_or_default();
+            explain::write_with_upload(
+                headers,
+                id.to_str().unwrap_or_default(),
+                flight,
+                upload,
+                arrived.elapsed(),
+            );
         }
         headers.insert(headers::REQUEST_ID, id);
         let held = state.ok().map(|state| Arc::clone(&state.held));
@@ -195,6 +202,9 @@ impl Method {
             && let Err(fault) = state.shared().capacity.has_room(state.client())
         {
             return status::of_fault(fault).into_http();
+        }
+        if self == Self::Infer {
+            state.held.follow(Upload::of_request(&state.shared().config(), state.timeout, state.arrived));
         }
         let bounds = self.bounds(state);
         let request = request.map(|body| WatchedBody::new(body, Arc::clone(&state.held), bounds));

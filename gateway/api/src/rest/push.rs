@@ -14,6 +14,7 @@ use lineside_gateway_core::{
         body::{self, BodyLimits},
         compression,
         response::HttpResponse,
+        upload::Upload,
     },
 };
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
@@ -52,11 +53,14 @@ pub fn repository_push<'a>(
             is_named: false,
         };
         let mut upload = ctx.cluster().receive_model(name, version, ctx.caller.to_string()).await?;
-        let mut bytes = 0;
+        let (mut bytes, mut progress) = (0, Upload::of_at_most(limits.bytes_max, ctx.arrived()));
         loop {
-            let piece = body::next(ctx.body, limits).await.inspect_err(|_| ctx.state.broken = true)?;
+            let piece = body::next(ctx.body, limits.after(&progress))
+                .await
+                .inspect_err(|_| ctx.state.broken = true)?;
             let Some(mut piece) = piece else { break };
             bytes += piece.len();
+            progress.on_bytes(piece.len(), tokio::time::Instant::now());
             if limits.bytes_max < bytes {
                 let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
                             weights, with `lineside models push`";

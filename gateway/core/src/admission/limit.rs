@@ -108,6 +108,21 @@ pub enum ClientKey {
     OtherModels,
 }
 
+impl ClientKey {
+    /// Identifies the client's share of a busy link. Clients whose numbers collide use one share.
+    pub(crate) const fn link_share(self) -> u64 {
+        let wide = match self {
+            // Anybody can invent names, so those of one address have at most 16 shares.
+            Self::Name { name, address } => address ^ ((1 + name as u128 % 16) << 56),
+            Self::Address(address) => address,
+            Self::Peer(node) => u128::from_le_bytes(*node.as_bytes()),
+            Self::Key(id) => u64::from_le_bytes(id) as u128,
+            Self::Paid | Self::Model(_) | Self::OtherModels => 0,
+        };
+        (wide >> 64) as u64 ^ wide as u64
+    }
+}
+
 /// Tokio's clock for governor, so that quotas and timeouts follow the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock;

@@ -202,7 +202,8 @@ fn gateway(nodes: &Arc<Nodes>) -> Gateway {
 
 /// Runs a call that may take `limit` in all.
 async fn infer(nodes: &Arc<Nodes>, call: &InferCall, limit: Duration) -> Result<InferReply, Fault> {
-    let large = LargeRequest::new(call.deadline, TIMEOUT, Instant::now() + limit, false);
+    let transit = Transit::default();
+    let large = LargeRequest::new(call.deadline, TIMEOUT, Instant::now() + limit, false, &transit);
     let gateway = gateway(nodes);
     let outcome = large.infer(&gateway.dispatcher, call, None).await;
     outcome.map(|inferred| inferred.reply).map_err(|error| error.fault)
@@ -250,7 +251,8 @@ async fn a_route_is_told_of_a_slow_request_only_if_its_deadline_stands() {
     for (row_ms, limit, is_told) in [(25, LIMIT, false), (25, TIMEOUT, true), (1_000_000, LIMIT, true)] {
         let (gateway, call) = (gateway(&Nodes::embedding(row_ms, |_, _, reply| Ok(reply))), texts(1000));
         let (now, is_slow) = (Instant::now(), AtomicBool::new(false));
-        let large = LargeRequest::new(call.deadline, TIMEOUT, now + limit, false);
+        let transit = Transit::default();
+        let large = LargeRequest::new(call.deadline, TIMEOUT, now + limit, false, &transit);
         let outcome = large.infer(&gateway.dispatcher, &call, Some((now + TIMEOUT / 2, &is_slow))).await;
         assert_eq!((is_slow.into_inner(), outcome.is_err()), (is_told, is_told));
         assert_eq!(large.deadline() > Instant::now(), !is_told, "a target's time");
@@ -394,7 +396,8 @@ async fn sequences_are_not_split() {
 async fn a_cancelled_request_sends_no_more_chunks_and_frees_its_memory() {
     let (nodes, call) = (Nodes::embedding(25, |_, _, reply| Ok(reply)), texts(1000));
     let (gateway, now) = (gateway(&nodes), Instant::now());
-    let large = LargeRequest::new(call.deadline, TIMEOUT, now + LIMIT, false);
+    let transit = Transit::default();
+    let large = LargeRequest::new(call.deadline, TIMEOUT, now + LIMIT, false, &transit);
     let running = large.infer(&gateway.dispatcher, &call, None);
     assert!(timeout_at(now + Duration::from_millis(250), running).await.is_err());
     sleep(LIMIT).await;

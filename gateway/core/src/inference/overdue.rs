@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use lineside_balancer::Transit;
 use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
@@ -28,6 +29,7 @@ pub(super) struct GuardedCall<'a> {
     pub(super) deadline: Instant,
     /// The size of its input; `None` for a generation, whose wait behind others no earlier one predicts.
     pub(super) bytes: Option<usize>,
+    pub(super) transit: Option<&'a Transit>,
 }
 
 /// How a call has ended.
@@ -106,6 +108,7 @@ impl GuardedCall<'_> {
         let version = self.route.own(&models).map(|model| model.version);
         Evidence {
             expected: self.bytes.and_then(|bytes| self.route.run_times.expected(version, bytes)),
+            link_delay: self.transit.map(Transit::delay).unwrap_or_default(),
             streak: self.gateway.shared.timeouts.of(&self.route.model),
             timeout: self.deadline.saturating_duration_since(self.begun),
         }

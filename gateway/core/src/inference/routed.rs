@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::future::Either;
-use lineside_balancer::{InferCall, InferReply};
+use lineside_balancer::{InferCall, InferReply, Transit};
 use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check::ImageLimits};
 use tokio::time::Instant;
@@ -89,7 +89,7 @@ impl Inference<'_> {
             let slow =
                 is_guarded.then(|| (begun + call.deadline.saturating_duration_since(begun) / 2, &is_slow));
             let mut edge = pin!(match &large {
-                None => Either::Left(infer_watched(&gateway.dispatcher, edge_call, slow)),
+                None => Either::Left(infer_watched(&gateway.dispatcher, edge_call, &self.transit, slow)),
                 Some(large) => Either::Right(Box::pin(large.infer(&gateway.dispatcher, edge_call, slow))),
             });
             let is_suspect = is_guarded && gateway.shared.timeouts.of(&route.model).is_some();
@@ -107,7 +107,7 @@ impl Inference<'_> {
         if let Some(large) = large {
             call.deadline = large.deadline();
         }
-        note_ending(gateway, route, call, begun, &ending);
+        note_ending(gateway, route, call, begun, &self.transit, &ending);
         // A later target could pass what the first one has failed, with its crops unchecked.
         escalates &=
             matches!(ending, Ending::Edge(Ok(_))) || !limits.is_some_and(|limits| limits.checks_crops);
@@ -155,7 +155,15 @@ impl Inference<'_> {
         };
         let (attempt, request) = self.for_targets(route, &call, egress);
         let (deadline, bytes) = (call.deadline, Some(call.payload.length()));
-        let guarded = GuardedCall { gateway: self.gateway, route, egress, begun, deadline, bytes };
+        let guarded = GuardedCall {
+            gateway: self.gateway,
+            route,
+            egress,
+            begun,
+            deadline,
+            bytes,
+            transit: Some(&self.transit),
+        };
         guarded.run(edge, fall_back(attempt, request, limits, stuck_fault()), probe).await
     }
 
@@ -165,7 +173,12 @@ impl Inference<'_> {
         if source.reason.is_some() || self.state.is_none() {
             source.write(&mut reply.result.parameters);
         }
-        Inferred { flight: Flight::from(&reply.report).with_source(Some(source)), reply, room, summary: None }
+        Inferred {
+            flight: Flight::from(&reply.report).with_transit(&self.transit).with_source(Some(source)),
+            reply,
+            room,
+            summary: None,
+        }
     }
 
     fn for_targets<'a>(
@@ -207,12 +220,13 @@ fn note_ending(
     route: &Route,
     call: &InferCall,
     begun: Instant,
+    transit: &Transit,
     ending: &Ending<Inferred, Sourced<Source>>,
 ) {
     match ending {
         Ending::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
         Ending::Edge(Err(error)) | Ending::Neither(error) => {
-            note_timeouts(&gateway.dispatcher, &route.model, begun, Some(error));
+            note_timeouts(&gateway.dispatcher, &route.model, begun, transit, Some(error));
         }
         Ending::Target(_) => {}
     }
@@ -234,7 +248,10 @@ fn record_response(
 
 /// Runs a copy of a request on the edge, and returns whether that has responded.
 async fn probe(gateway: Arc<Gateway>, call: InferCall) -> bool {
-    let Ok(Inferred { reply, .. }) = infer_on_cluster(&gateway.dispatcher, &call).await else { return false };
+    let Ok(Inferred { reply, .. }) = infer_on_cluster(&gateway.dispatcher, &call, &Transit::default()).await
+    else {
+        return false;
+    };
     if let Some(route) = gateway.shared.routing.route(call.params.model.as_str()) {
         record_response(&gateway, &route, &call, &reply);
     }

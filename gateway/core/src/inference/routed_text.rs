@@ -75,7 +75,7 @@ impl RoutedText<'_> {
         let is_suspect = self.gateway.shared.timeouts.of(&self.route.model).is_some();
         let started = if is_suspect && is_routable && !overflows {
             let Self { gateway, route, egress, .. } = self;
-            let guarded = GuardedCall { gateway, route, egress, begun, deadline, bytes: None };
+            let guarded = GuardedCall { gateway, route, egress, begun, deadline, bytes: None, transit: None };
             let probe = |until| Box::pin(probe(Arc::clone(gateway), call.clone(), until)) as _;
             match Box::pin(guarded.run(edge.as_mut(), self.fall_back(&call, deadline, stuck_fault()), probe))
                 .await

@@ -23,7 +23,7 @@ impl Inference<'_> {
     ) -> Result<(Bytes, Reservation), InferenceError> {
         self.charge(model.name.as_str(), 1)?;
         let _permit = self.permit()?;
-        let deadline = self.envelope.deadline(self.shared(), None);
+        let deadline = self.deadline(None);
         let model = ModelParams { model: model.name.clone(), version: Some(model.version) };
         let response =
             self.gateway.cluster.tokenize(model, request, deadline).await.map_err(|mut fault| {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_balancer::{InferCall, InferReply, TextCall, TextStream};
+use lineside_balancer::{InferCall, InferReply, TextCall, TextStream, Transit};
 use lineside_gateway_upstream::{
     Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply, UpstreamStream, conform,
 };
@@ -121,7 +121,9 @@ impl Attempt<'_> {
             deadline: self.deadline,
             context: self.context.clone(),
         };
-        let inferred = infer_on_cluster(self.dispatcher, &call).await.map_err(|error| error.fault)?;
+        let inferred = infer_on_cluster(self.dispatcher, &call, &Transit::default())
+            .await
+            .map_err(|error| error.fault)?;
         Ok((inferred.reply, inferred.room))
     }
 

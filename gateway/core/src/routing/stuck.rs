@@ -24,6 +24,8 @@ pub(crate) struct Evidence {
     /// The longest that such a request is known to take.
     pub(crate) expected: Option<Duration>,
     pub(crate) streak: Option<Streak>,
+    /// For how long the request has been held up by a working link.
+    pub(crate) link_delay: Duration,
     /// The request's time.
     pub(crate) timeout: Duration,
 }
@@ -50,7 +52,9 @@ impl Evidence {
     pub(crate) fn overdue_after(self, target: Option<Duration>) -> Option<Duration> {
         let reserve = target.unwrap_or_default().saturating_mul(2).clamp(self.timeout / 4, self.timeout / 2);
         let latest = self.timeout.saturating_sub(reserve);
-        let overdue = self.expected.map(|expected| expected.saturating_mul(OVERDUE_TIMES).max(WAIT_MIN));
+        let overdue = self
+            .expected
+            .map(|expected| expected.saturating_mul(OVERDUE_TIMES).max(WAIT_MIN) + self.link_delay);
         if self.has_been_stuck() {
             return Some(overdue.map_or(latest, |overdue| overdue.min(latest)));
         }
@@ -76,7 +80,7 @@ mod tests {
     fn evidence(expected: Option<Duration>, count: u32, at: Instant) -> Evidence {
         let streak =
             (count > 0).then_some(Streak { count, longest: ms(2_000), first: at, last: at, probed: None });
-        Evidence { expected, streak, timeout: ms(2_000) }
+        Evidence { expected, streak, link_delay: Duration::ZERO, timeout: ms(2_000) }
     }
 
     #[test]
@@ -116,5 +120,12 @@ mod tests {
         assert!(stuck.is_stuck(then + ms(1_000)) && !stuck.is_stuck(then + STUCK_FOR));
         assert_eq!(stuck.overdue_after(None), Some(WAIT_MIN));
         assert_eq!(evidence(None, 3, then).overdue_after(None), Some(ms(1_500)));
+    }
+
+    #[test]
+    fn time_on_a_working_link_makes_no_request_overdue() {
+        let fast = evidence(Some(ms(10)), 0, Instant::now());
+        let overdue = |delay| Evidence { link_delay: ms(delay), ..fast }.overdue_after(None);
+        assert_eq!([overdue(400), overdue(1_400)], [Some(ms(1_500)), None]);
     }
 }

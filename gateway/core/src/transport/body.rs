@@ -18,7 +18,7 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use lineside_wire::{Fault, FaultCode, TENSOR_ALIGN};
 use tokio::time::Instant;
 
-use super::self_wake;
+use super::{self_wake, upload::Upload};
 use crate::errors::{REQUEST_TIMEOUT, Rejection, timed_out};
 
 /// The body of a request.
@@ -150,6 +150,14 @@ pub struct BodyLimits {
     pub is_named: bool,
 }
 
+impl BodyLimits {
+    /// Returns the limits with the time that `upload` has added so far.
+    #[must_use]
+    pub fn after(self, upload: &Upload) -> Self {
+        Self { deadline: self.deadline + upload.times().extension, ..self }
+    }
+}
+
 /// Memory that is taken for an announcement alone, in bytes: an image fits, and a thousand that never come do no harm.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
@@ -236,6 +244,20 @@ pub async fn collect(
     room: &Arc<MemoryBudget>,
     tensors_at: usize,
 ) -> Result<(Collected, Reservation), Rejection> {
+    collect_upload(body, limits, &mut Upload::fixed(Instant::now()), room, tensors_at).await
+}
+
+/// Reads a whole body like [`collect`], with the time that `upload` adds to the deadline.
+///
+/// # Errors
+/// Those of [`collect`].
+pub async fn collect_upload(
+    body: &mut InBody,
+    limits: BodyLimits,
+    upload: &mut Upload,
+    room: &Arc<MemoryBudget>,
+    tensors_at: usize,
+) -> Result<(Collected, Reservation), Rejection> {
     let announced = body.size_hint().exact().unwrap_or(0);
     let announced = usize::try_from(announced).unwrap_or(usize::MAX);
     if limits.bytes_max < announced {
@@ -258,6 +280,7 @@ pub async fn collect(
             return Err(too_long(limits.bytes_max));
         }
         reserved.grow(piece.len())?;
+        upload.on_bytes(piece.len(), Instant::now());
         if bytes.capacity() < bytes.len() + piece.len() {
             let capacity = (skipped + announced).min(GROWTH_MAX * bytes.capacity());
             bytes.reserve(capacity.saturating_sub(bytes.len()));
@@ -265,7 +288,7 @@ pub async fn collect(
         bytes.extend_from_slice(&piece);
         // So that the connection reads into the same buffer again, which is still in the cache.
         drop(piece);
-        match next(body, limits).await? {
+        match next(body, limits.after(upload)).await? {
             Some(more) => piece = more,
             None => return Ok((Collected::with_length(bytes, skipped), reserved)),
         }
@@ -312,7 +335,10 @@ fn too_slow(limits: BodyLimits, idle: Instant) -> Rejection {
     }
     // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are equal.
     let text = if limits.deadline <= idle {
-        format!("the request body was not received in time; the timeout is set by {REQUEST_TIMEOUT}")
+        format!(
+            "the request body was not received in time; send at least 64 KiB/s, or raise the timeout, which is set \
+             by {REQUEST_TIMEOUT}"
+        )
     } else {
         format!("the request body stalled for {:?}", limits.idle_max)
     };

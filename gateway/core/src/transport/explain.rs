@@ -23,6 +23,7 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 struct Record<'a> {
     request_id: &'a str,
     total_us: u128,
+    upload_us: u128,
     #[serde(skip_serializing_if = "Option::is_none")]
     flight: Option<&'a Flight>,
     /// The limits as the header `RateLimit` tells them, where there are any.
@@ -45,8 +46,20 @@ pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
 
 /// Writes the record into the head of a response, which is complete but for it.
 pub fn write(headers: &mut HeaderMap, request_id: &str, flight: Option<&Flight>, total: Duration) {
+    write_with_upload(headers, request_id, flight, Duration::ZERO, total);
+}
+
+/// Writes the record of a request whose body took `upload` to arrive.
+pub fn write_with_upload(
+    headers: &mut HeaderMap,
+    request_id: &str,
+    flight: Option<&Flight>,
+    upload: Duration,
+    total: Duration,
+) {
     let limits = headers.get(RATELIMIT).and_then(|limits| limits.to_str().ok());
-    let record = Record { request_id, total_us: total.as_micros(), flight, limits };
+    let record =
+        Record { request_id, total_us: total.as_micros(), upload_us: upload.as_micros(), flight, limits };
     let json = serde_json::to_string(&record).expect("numbers and ids are JSON");
     // A request's id has only characters that a header may have.
     if let Ok(value) = HeaderValue::try_from(json) {
@@ -56,6 +69,12 @@ pub fn write(headers: &mut HeaderMap, request_id: &str, flight: Option<&Flight>,
     let mut timing = format!("total;dur={:.3}", total.as_secs_f64() * 1e3);
     if let Some(flight) = flight {
         timing.push_str(&format!(", queue;dur={:.3}, run;dur={:.3}", ms(flight.queue_us), ms(flight.run_us)));
+    }
+    let (link_us, transfer_us) = flight.map_or((0, 0), |flight| (flight.link_us, flight.transfer_us));
+    for (name, us) in [("upload", upload.as_micros() as u64), ("link", link_us), ("transfer", transfer_us)] {
+        if us > 0 {
+            timing.push_str(&format!(", {name};dur={:.3}", ms(us)));
+        }
     }
     headers.insert(SERVER_TIMING, HeaderValue::try_from(timing).expect("digits and names are legal"));
 }

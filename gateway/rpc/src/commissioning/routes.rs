@@ -13,6 +13,7 @@ use lineside_gateway_core::{
         body::{self, BodyLimits},
         compression,
         response::HttpResponse,
+        upload::Upload,
     },
 };
 use lineside_gateway_records::{rejection, unknown_record};
@@ -142,7 +143,9 @@ pub fn answer<'a>(
                     deadline: ctx.arrived() + BACKBONE_TIMEOUT,
                     is_named: false,
                 };
-                let collected = body::collect(ctx.body, limits, &shard.shared.bodies, 0).await;
+                let mut upload = Upload::of_at_most(limits.bytes_max, ctx.arrived());
+                let collected =
+                    body::collect_upload(ctx.body, limits, &mut upload, &shard.shared.bodies, 0).await;
                 (ctx.state.body_read, ctx.state.broken) = (collected.is_ok(), collected.is_err());
                 let (file, _room) = collected?;
                 backend.put_backbone(file.into_bytes()).await?;

@@ -23,7 +23,7 @@ use lineside_gateway_core::{
     request_context::RequestContext,
     request_log::LoggedRequest,
     telemetry::recent::RequestOutcome,
-    transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse},
+    transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse, upload::UploadTimes},
     worker_pool,
 };
 use lineside_wire::{CallContext, Fault, FaultCode};
@@ -68,6 +68,7 @@ pub fn answer<'a>(
         context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
         (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
         context.affinity = headers::affinity(&ctx.head.headers)?;
+        context.upload = ctx.upload();
         context.headers = Some(&ctx.head.headers);
         context.query = ctx.head.uri.query().unwrap_or_default();
         // The request has paid for its first call at the gateway, and has that one's place.
@@ -98,6 +99,7 @@ pub(crate) struct RpcContext<'a> {
     pub caller: &'a Caller,
     wire: Wire,
     pub arrived: Instant,
+    upload: UploadTimes,
     /// The `X-Request-Id` of the request, or of the one that became the connection.
     pub id: String,
     /// Whether each inference is written down by itself: that of a single request is its own.
@@ -140,6 +142,7 @@ impl<'a> RpcContext<'a> {
             caller,
             wire,
             arrived,
+            upload: UploadTimes::default(),
             id: String::new(),
             is_logged: wire == Wire::Socket || entries > 1,
             timeout: None,
@@ -242,7 +245,7 @@ impl RpcContext<'_> {
                     shard: self.shard,
                     caller: &self.caller.clone().local_only(call.is_local_only),
                     params: EncodedParams::Json(params),
-                    deadline: shared.deadline(self.arrived, self.timeout),
+                    deadline: shared.deadline(self.arrived, self.timeout) + self.upload.extension,
                 };
                 RpcCall::Ready(Box::new(handler(request).await?))
             }
@@ -253,7 +256,7 @@ impl RpcContext<'_> {
                 if let (Work::TriggerStation(params), Some(headers)) = (&mut asked, self.headers) {
                     params.part = request_part(params.part.take(), self.query, headers)?;
                 }
-                let deadline = asked.deadline(shared, self.arrived, self.timeout);
+                let deadline = asked.deadline(shared, self.arrived, self.timeout) + self.upload.extension;
                 work(self.shard, &self.caller.clone().local_only(call.is_local_only), asked, deadline).await?
             }
             RpcCall::Jobs(request) => {
@@ -328,7 +331,7 @@ impl RpcContext<'_> {
             is_local_only: call.is_local_only,
             ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
         };
-        Inference::new(&self.shard.gateway, self.caller, envelope)
+        Inference::new(&self.shard.gateway, self.caller, envelope).after_upload(self.upload)
     }
 
     async fn infer(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {

@@ -17,7 +17,7 @@ use lineside_balancer::{Balancer, PeerStatistics, Roster};
 use lineside_certs::Credentials;
 use lineside_discovery::{ClusterView, Counters, Discovery, Member};
 use lineside_gateway::MembershipReport;
-use lineside_mesh::{AddressBook, Destination, Mesh};
+use lineside_mesh::{AddressBook, Destination, LinkReport, Mesh};
 use lineside_wire::{ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, NodeId, Standing, shorten_members};
 use tokio::{
     sync::watch,
@@ -219,6 +219,11 @@ impl ClusterState {
         let mut list = roster(&now.view, &now.corrected, &self.context).members(&self.statistics());
         shorten_members(&mut list, ANSWER_LIST_BYTES_MAX);
         list
+    }
+
+    /// Returns this member's links to the others.
+    pub fn links(&self) -> LinkReport {
+        self.context.addresses.links().report()
     }
 
     /// Told at every change of the roster.

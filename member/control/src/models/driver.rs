@@ -56,9 +56,30 @@ pub struct ModelSharing {
     pub problem: SharingProblem,
 }
 
+/// Tells the mesh while the node serves calls, however they arrive. Incoming models then leave room on the cable.
+async fn report_calls(node: Node, mesh: Mesh) -> std::convert::Infallible {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let mut before = 0;
+    loop {
+        sleep(INTERVAL).await;
+        let calls: u64 = node.usage().iter().map(|model| model.calls).sum();
+        if std::mem::replace(&mut before, calls) < calls {
+            mesh.addresses().links().note_calls();
+        }
+    }
+}
+
 impl ModelSharing {
     /// Shares models until it is aborted.
     pub async fn run(self) -> &'static str {
+        let calls = report_calls(self.node.clone(), self.mesh.clone());
+        tokio::select! {
+            ended = self.share() => ended,
+            never = calls => match never {},
+        }
+    }
+
+    async fn share(self) -> &'static str {
         let Self { local, discovery, cluster_state, node, mesh, server, mut requests, mut catalog, problem } =
             self;
         let mut members = cluster_state.changed();

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Longest wait for a piece: those of a busy member wait for their turn.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const PIECE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Longest wait for a response without one.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

@@ -12,7 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_balancer::{
-    CallError, InferCall, InferReply, Panic, Pool, Roster, TextCall, TextStream, TryCounts,
+    CallError, InferCall, InferReply, LinkReport, Panic, Pool, Roster, TextCall, TextStream, Transit,
+    TryCounts,
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
@@ -101,6 +102,18 @@ impl InferenceBackend for ClusterBackend {
             return self.infer(call.clone());
         }
         self.pool.infer_borrowed(self.policy.tries(), call)
+    }
+
+    fn infer_tracked<'a>(
+        &'a self,
+        call: &'a InferCall,
+        transit: &'a Transit,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        // All jobs together get one caller's share of a link.
+        if self.own_only.is_some() || self.in_background.load(Ordering::Relaxed) {
+            return self.infer_borrowed(call);
+        }
+        self.pool.infer_tracked(self.policy.tries(), call, transit)
     }
 
     fn generate(
@@ -213,6 +226,10 @@ impl Membership for ClusterBackend {
 impl Telemetry for ClusterBackend {
     fn tries(&self) -> Option<TryCounts> {
         Some(self.pool.counts())
+    }
+
+    fn links(&self) -> LinkReport {
+        self.cluster_state.links()
     }
 
     fn panic(&self) -> Option<Panic> {

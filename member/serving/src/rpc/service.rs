@@ -103,6 +103,10 @@ impl Service for MemberService {
                 Some(meter) => meter.serve(call),
                 None => refuse(call, &starting()),
             },
+            roles::MEMBER_LINKS => match self.cluster_state.get() {
+                Some(cluster_state) => answer(call, &cluster_state.links()),
+                None => refuse(call, &starting()),
+            },
             roles::LOGIN_CREATE => self.login(call),
             method::TRUST_GET => self.trust(call),
             method::CERTS_RENEW | method::CERTS_WEB => self.issue(call),

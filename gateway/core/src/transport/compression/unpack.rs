@@ -9,7 +9,10 @@ use tokio::time::Instant;
 use super::Encoding;
 use crate::{
     errors::{Rejection, timed_out},
-    transport::body::{BodyLimits, InBody, MemoryBudget, Reservation, next, too_long},
+    transport::{
+        body::{BodyLimits, InBody, MemoryBudget, Reservation, next, too_long},
+        upload::Upload,
+    },
 };
 
 /// What is unpacked in one go, in bytes.
@@ -33,6 +36,7 @@ pub(crate) async fn collect(
     body: &mut InBody,
     encoding: Encoding,
     limits: BodyLimits,
+    upload: &mut Upload,
     room: &Arc<MemoryBudget>,
 ) -> Result<(Bytes, Reservation), Rejection> {
     let _own = room.reserve(UNPACKER_BYTES)?;
@@ -48,7 +52,8 @@ pub(crate) async fn collect(
         bytes.extend_from_slice(unpacked);
         Ok(())
     };
-    while let Some(piece) = next(body, limits).await? {
+    while let Some(piece) = next(body, limits.after(upload)).await? {
+        upload.on_bytes(piece.len(), Instant::now());
         let mut left = &piece[..];
         while !left.is_empty() {
             let (read, unpacked) = unpacker.step(left)?;
@@ -58,7 +63,7 @@ pub(crate) async fn collect(
             if in_turn > TURN_BYTES {
                 in_turn = 0;
                 tokio::task::yield_now().await;
-                if limits.deadline <= Instant::now() {
+                if limits.after(upload).deadline <= Instant::now() {
                     let text = "the request timed out while its body was decompressed";
                     return Err(timed_out(text).into());
                 }
