@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import json
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -14,6 +15,8 @@ ADDRESSES = {"press": "10.0.0.7", "weld": "10.0.0.8", "paint": "10.0.0.9", "hq":
 # For keepalived.
 VIRTUAL_IP, VIRTUAL_NAME = "10.0.0.100", "vision.lan"
 CLONE_NEWNET = 0x4000_0000
+# A small switch's buffer for one port, and the 1,000 packets that Linux queues for a network card.
+PORT_BUFFER, CARD_BUFFER = "256kb", "1500kb"
 
 
 class Namespaces:
@@ -28,6 +31,10 @@ class Namespaces:
     def ip(self, *commands: str) -> None:
         batch = ["nsenter", "--net", f"--target={self.pid}", "ip", "-batch", "-"]
         subprocess.run(batch, input="\n".join(commands), text=True, check=True)
+
+    def run(self, command: str) -> str:
+        """Runs a program in the network, and returns its output."""
+        return subprocess.check_output(["nsenter", "--net", f"--target={self.pid}", *command.split()], text=True)
 
     @contextlib.contextmanager
     def network(self) -> Iterator[None]:
@@ -75,6 +82,23 @@ class Lan:
 
     def plug(self, name: str, is_plugged: bool) -> None:
         self.switch.ip(f"link set to-{name} {'up' if is_plugged else 'down'}")
+
+    def limit(self, name: str, mbit: int) -> None:
+        """Gives a machine's cable this speed in each direction."""
+        shaper = f"root tbf rate {mbit}mbit burst {128 if mbit > 100 else 32}kb limit"
+        self.switch.run(f"tc qdisc replace dev to-{name} {shaper} {PORT_BUFFER}")
+        self.machines[name].run(f"tc qdisc replace dev eth0 {shaper} {CARD_BUFFER}")
+
+    def received(self, name: str) -> int:
+        """The bytes that a machine's limited cable has brought it, with their headers."""
+        return int(json.loads(self.switch.run(f"tc -statistics -json qdisc show dev to-{name}"))[0]["bytes"])
+
+    def lose(self, name: str, percent: int) -> None:
+        """The machine loses this share of the packets that reach it. Needs nftables."""
+        machine = self.machines[name]
+        machine.run("nft add table inet loss")
+        machine.run("nft add chain inet loss input { type filter hook input priority 0 ; }")
+        machine.run(f"nft add rule inet loss input iifname eth0 numgen random mod 100 < {percent} drop")
 
     @contextlib.contextmanager
     def cut(self, *names: str) -> Iterator[None]:
