@@ -363,7 +363,8 @@ and 1 for `lineside up`. Flag: `--shards`."
     "Default request timeout, including queueing and failover. Keep it above the slowest model's p99.
 If set, it also limits a slow upload, and a request in chunks. See docs/operations/large-requests.md."
     gateway.deadline_max: live "a duration from 1ms to 1h, for example \"60s\"", if |time| DEADLINES.contains(time);
-    "Longest timeout that a client can request. If set, it also limits a slow upload, and a request in chunks."
+    "Longest timeout that a client can request. If set, it also limits
+a slow upload, and a request in chunks."
     gateway.in_flight_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
     "Concurrent requests. Further ones get 503."
     gateway.connections_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
