@@ -19,6 +19,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 128 << 10;
 /// The line's share of a contended link, as a multiple of another lane's.
 const LINE_WEIGHT: u64 = 32;
 
+/// Over how long a lane's share is averaged, so that one part does not make the link look slow to those behind it.
+const SHARE_MEMORY: Duration = Duration::from_secs(3);
+
 /// The part of the window that does not depend on the rate. It lets the rate grow, and evens out the shares of several
 /// senders to one machine.
 const WINDOW_BYTES_MIN: usize = 96 << 10;
@@ -100,8 +103,10 @@ struct Lane {
     virtual_time: u64,
     /// The lane's position in stride scheduling.
     pass: u64,
-    /// What other lanes and other senders leave of the link's rate.
+    /// The link's rate while this lane has transfers. Small ones alone do not fill a link, and measure less.
     meter: RateMeter,
+    /// A moving average of the share of that rate which other lanes take.
+    yielded: f64,
 }
 
 #[derive(Debug)]
@@ -137,6 +142,11 @@ impl Entry {
 }
 
 impl Lane {
+    /// Returns the rate at which the lane drains, if that was measured lately.
+    fn rate(&self, now: Instant) -> Option<Rate> {
+        self.meter.fresh_rate(now).map(|link| Rate(((link.0 as f64 * (1.0 - self.yielded)) as u64).max(1)))
+    }
+
     fn begun(&self) -> impl Iterator<Item = (&Ticket, &Entry)> {
         self.entries.iter().take_while(|(_, entry)| entry.granted_at.is_some())
     }
@@ -156,7 +166,7 @@ impl Queue {
         let ticket = self.next_ticket(demand);
         let lane = &self.lanes[ticket.lane];
         let ahead = lane.ahead_of(ticket);
-        let measured = lane.meter.fresh_rate(now);
+        let measured = lane.rate(now);
         // A part is not risked to find out whether an old rate still holds.
         let of_link = if demand.is_line { self.meter.rate() } else { self.meter.fresh_rate(now) };
         let time = measured.or(of_link).unwrap_or(Rate::GIGABIT).time_for(ahead + demand.bytes);
@@ -199,9 +209,14 @@ impl Queue {
         let Some(entry) = lane.entries.get_mut(&slice.ticket) else { return };
         entry.in_flight -= slice.bytes;
         (entry.quiet_since, entry.is_stalled) = (now, false);
-        lane.meter.record(slice.bytes, entry.enqueued_at, now);
+        let is_delivered = entry.backlog() == 0;
         self.meter.record(slice.bytes, slice.granted_at, now);
-        if entry.backlog() == 0 {
+        let weight = self.rate().time_for(slice.bytes).div_duration_f64(SHARE_MEMORY).min(1.0);
+        for (index, lane) in self.lanes.iter_mut().enumerate().filter(|(_, lane)| !lane.entries.is_empty()) {
+            lane.meter.record(slice.bytes, slice.granted_at, now);
+            lane.yielded += weight * (f64::from(index != slice.ticket.lane) - lane.yielded);
+        }
+        if is_delivered {
             self.remove(slice.ticket);
         }
     }
@@ -220,7 +235,7 @@ impl Queue {
         let next = heads.into_iter().flatten().min_by_key(|head| self.pass_after(head.lane, bytes))?;
         let ticket = self.neglected(now).unwrap_or(next);
         let lane = &self.lanes[ticket.lane];
-        let lateness = lane.entries[&ticket].lateness(lane.ahead_of(ticket), lane.meter.fresh_rate(now), now);
+        let lateness = lane.entries[&ticket].lateness(lane.ahead_of(ticket), lane.rate(now), now);
         if let Some(late_by) = lateness {
             self.remove(ticket);
             return Some((ticket, Decision::Reject(late_by)));
@@ -247,7 +262,7 @@ impl Queue {
         let was_watching = self.swept_at.replace(now).is_some_and(|at| now < at + STALL_AFTER);
         let stall_after = STALL_AFTER + 2 * (self.min_rtt + self.rate().time_for(self.in_flight()));
         for lane in &mut self.lanes {
-            let (rate, mut ahead) = (lane.meter.fresh_rate(now), 0);
+            let (rate, mut ahead) = (lane.rate(now), 0);
             lane.entries.retain(|ticket, entry| {
                 entry.is_stalled |=
                     was_watching && entry.in_flight > 0 && entry.quiet_since + stall_after <= now;

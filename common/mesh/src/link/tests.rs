@@ -178,6 +178,16 @@ fn a_part_and_a_small_call_overtake_a_transfer_that_has_begun() {
 }
 
 #[test]
+fn parts_do_not_shed_the_requests_that_still_fit_behind_them() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    assert!((0..18).all(|_| cable.send(IMAGE, 0).is_some()));
+    cable.pass(ms(50));
+    (0..5).for_each(|_| _ = cable.part());
+    cable.pass(TIMEOUT);
+    assert_eq!((cable.delivered.len(), cable.shed.len(), cable.late), (23, 0, 0));
+}
+
+#[test]
 fn an_overtaken_transfer_keeps_moving_and_no_part_is_rejected() {
     let mut cable = Cable::new(Rate(1_175_000));
     let large = cable.send(IMAGE, 0).unwrap();
