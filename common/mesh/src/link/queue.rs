@@ -54,6 +54,10 @@ const WAITING_MARGIN: f64 = 0.015;
 /// A waiting transfer is rejected only if it would be late even if those ahead took this share of their time.
 const WAITING_OPTIMISM: f64 = 0.8;
 
+/// A transfer behind others is shed only after it has looked late for this share of its remaining time. A machine that
+/// is busy for a moment lowers the rate for a moment.
+const SHEDDING_DELAY: f64 = 0.2;
+
 /// Identifies a transfer, and orders it within its lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket {
@@ -121,6 +125,8 @@ struct Entry {
     quiet_since: Instant,
     /// A stalled transfer gets no slice and takes no room in the window, until its next acknowledgement.
     is_stalled: bool,
+    /// Since when every sweep has found it late.
+    late_since: Option<Instant>,
 }
 
 impl Entry {
@@ -131,6 +137,15 @@ impl Entry {
 
     const fn can_send(&self) -> bool {
         self.unsent > 0 && !self.is_stalled
+    }
+
+    fn has_stayed_late(&self, now: Instant) -> bool {
+        let times = self.late_since.zip(self.demand.deadline);
+        times.is_some_and(|(since, deadline)| {
+            // The last sweep before the deadline must not pass it by.
+            let left = (deadline - since).saturating_sub(4 * SWEEP_INTERVAL);
+            since + left.mul_f64(SHEDDING_DELAY) <= now
+        })
     }
 
     /// Returns by how much a transfer that has not begun would be late behind `ahead` bytes.
@@ -194,6 +209,7 @@ impl Queue {
             granted_at: None,
             quiet_since: now,
             is_stalled: false,
+            late_since: None,
         };
         self.lanes[ticket.lane].entries.insert(ticket, entry);
         ticket
@@ -267,11 +283,14 @@ impl Queue {
                 entry.is_stalled |=
                     was_watching && entry.in_flight > 0 && entry.quiet_since + stall_after <= now;
                 let lateness = entry.lateness(ahead, rate, now);
+                entry.late_since = lateness.and(entry.late_since.or(Some(now)));
+                let is_shed = entry.has_stayed_late(now);
                 match lateness {
-                    Some(late_by) => rejected.push((*ticket, Decision::Reject(late_by))),
+                    Some(late_by) if is_shed => rejected.push((*ticket, Decision::Reject(late_by))),
+                    Some(_) => {}
                     None => ahead += entry.backlog(),
                 }
-                lateness.is_none()
+                !is_shed
             });
         }
         rejected

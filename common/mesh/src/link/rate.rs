@@ -70,6 +70,10 @@ impl RateMeter {
         }
         let since = self.delivered_at.replace(now).map_or(since, |last| last.max(since));
         self.current = self.current.plus(Sample { bytes: bytes as u64, time: now - since });
+        // The first acknowledgements of a connection can be slow, and must not decide alone.
+        if self.samples.is_empty() && self.current.bytes < FIRST_BYTES_MIN {
+            return;
+        }
         if self.current.time >= SAMPLE_TIME || self.current.bytes >= SAMPLE_BYTES {
             self.samples.truncate(SAMPLES_MAX - 1);
             self.samples.push_front(std::mem::take(&mut self.current));
@@ -79,7 +83,7 @@ impl RateMeter {
                 self.samples.truncate(2);
             }
             self.rate = Some(self.trimmed_mean());
-        } else if self.samples.is_empty() && self.current.bytes >= FIRST_BYTES_MIN {
+        } else if self.samples.is_empty() {
             self.rate = Some(self.current.rate());
         }
     }

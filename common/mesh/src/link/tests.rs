@@ -154,6 +154,16 @@ fn an_overloaded_link_stays_full_and_punctual_while_its_speed_changes() {
 }
 
 #[test]
+fn a_slow_moment_sheds_nothing() {
+    let mut cable = Cable::unmeasured(Rate(Rate::FAST_ETHERNET.0 / 20));
+    assert!((0..18).all(|_| cable.send(IMAGE, 0).is_some()));
+    cable.pass(ms(100));
+    cable.rate = Rate::FAST_ETHERNET;
+    cable.pass(TIMEOUT);
+    assert_eq!((cable.delivered.len(), cable.shed.len(), cable.late), (18, 0, 0));
+}
+
+#[test]
 fn callers_take_turns() {
     let mut cable = Cable::new(Rate::FAST_ETHERNET);
     let [a1, a2, a3, b1, b2] = [1, 1, 1, 2, 2].map(|caller| cable.send(IMAGE, caller).unwrap());
