@@ -451,6 +451,7 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
                 crate::upstream_report::UpstreamReport::of(&shard.shared.routing, &*shard.cluster),
             );
             metrics::register_links(&mut others, &shard.cluster.links(), &members.members);
+            metrics::register_bodies(&mut others, shard.shared.bodies.taken());
             if let Some(stations) = shard.services.stations() {
                 stations.register_metrics(&mut others);
             }

@@ -23,6 +23,7 @@
 //! A call of a session goes to the peer that holds its state, regardless of load ([`Balancer::lease_of_session`]).
 
 mod affinity;
+mod booking;
 mod choose;
 mod lease;
 mod models;
@@ -47,6 +48,7 @@ use arc_swap::ArcSwap;
 use lineside_wire::{ModelName, ModelVersion, NodeId};
 
 use crate::candidate::{Candidate, Fit, Serves, Wanted};
+pub(crate) use booking::Booking;
 pub(crate) use choose::Forecasts;
 use choose::{Algorithm, Choice, PickContext};
 use models::Models;
@@ -344,7 +346,7 @@ impl Balancer {
             .is_some()
     }
 
-    /// Picks a peer and acquires it. Every lease but that of [`Self::lease_node`] goes through here.
+    /// Picks a peer and acquires it. Every lease but that of a named peer goes through here.
     fn lease_among(
         &self,
         entries: &[Entry],

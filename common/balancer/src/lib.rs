@@ -75,6 +75,7 @@ mod call;
 mod candidate;
 mod deprecated;
 mod failover;
+mod head_start;
 mod latency;
 mod own_node;
 mod pool;
@@ -92,6 +93,7 @@ pub use balancer::{
 pub use budget::{Budget, TryCounts, Why};
 pub use call::{CallError, InferCall, InferReply};
 pub use candidate::{Candidate, Served, Serves, Wanted};
+pub use head_start::HeadStart;
 pub use lineside_mesh::{LinkReport, LinkStatistics};
 pub use own_node::OwnNode;
 pub use pool::{AskError, Pool, Tries};

@@ -23,6 +23,7 @@ use crate::{
     balancer::{Forecasts, Lease, NoLease},
     call::{CallError, InferCall, InferReply},
     failover::{ATTEMPTS_MAX, History},
+    head_start::HeadStart,
     own_node::OwnNode,
     transit::Transit,
     transport::Transport,
@@ -124,6 +125,21 @@ impl Pool<Mesh> {
         transit: &'a Transit,
     ) -> BoxFuture<'a, Result<InferReply, CallError>> {
         Box::pin(race::run(self, tries, call, Some(transit)))
+    }
+
+    /// Picks the peer for a call whose payload is still arriving. Of the `predicted` payload, only the length counts.
+    ///
+    /// Returns `None` if the call is small, or no peer can take it now.
+    #[must_use]
+    pub fn head_start(&self, predicted: InferCall, transit: &Transit) -> Option<HeadStart> {
+        let now = Instant::now();
+        let demand = self.demand(&predicted, transit.caller, now);
+        let history = History::new(&predicted.context, self.tries.attempts_max);
+        let booking = self.with_forecasts(demand.as_deref(), now, |links| {
+            self.balancer.book(links?, |links| self.lease(&predicted, &history, false, links, now).ok())
+        })?;
+        let is_remote = self.own_node.as_ref().is_none_or(|own| own.node() != booking.to.node);
+        Some(HeadStart::new(predicted, booking, is_remote.then(|| self.transport.clone())))
     }
 }
 

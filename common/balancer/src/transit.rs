@@ -1,9 +1,14 @@
 //! A request's way over the network: whose share of a link it uses, and how long that took.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
+
+use crate::head_start::HeadStart;
 
 /// Names a call's caller to the pool, and receives the call's times on the network.
 #[derive(Debug, Default)]
@@ -12,6 +17,8 @@ pub struct Transit {
     pub(crate) wait_us: AtomicU64,
     pub(crate) transfer_us: AtomicU64,
     pub(crate) delay_us: AtomicU64,
+    pub(crate) streamed_bytes: AtomicU32,
+    head_start: Mutex<Option<Box<HeadStart>>>,
 }
 
 impl Transit {
@@ -24,7 +31,25 @@ impl Transit {
             wait_us: AtomicU64::new(0),
             transfer_us: AtomicU64::new(0),
             delay_us: AtomicU64::new(0),
+            streamed_bytes: AtomicU32::new(0),
+            head_start: Mutex::new(None),
         }
+    }
+
+    /// Gives the request's first attempt a head start.
+    pub fn set_head_start(&mut self, head_start: Box<HeadStart>) {
+        self.head_start = Mutex::new(Some(head_start));
+    }
+
+    pub(crate) fn take_head_start(&self) -> Option<Box<HeadStart>> {
+        self.head_start.lock().ok()?.take()
+    }
+
+    /// Returns how many bytes of the first attempt were sent during the request's upload.
+    #[inline]
+    #[must_use]
+    pub fn streamed_bytes(&self) -> u32 {
+        self.streamed_bytes.load(Relaxed)
     }
 
     /// Returns how long the successful attempt waited for its link, in microseconds.

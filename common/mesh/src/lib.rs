@@ -91,6 +91,7 @@ pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};
 pub use link::{Demand, Forecast, Link, LinkReport, LinkStatistics, Links, sender::Transfer};
 pub use mesh::{ConnectionInfo, Mesh, Met, Path};
+pub use peer::partial::PartialCall;
 pub use presence::Presence;
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};
 pub use signs::Signs;

@@ -34,7 +34,7 @@ use crate::{
     endpoint,
     items::ItemReader,
     link::{Demand, sender::Transfer},
-    peer::{Peer, PeerContext},
+    peer::{Peer, PeerContext, partial::PartialCall},
     presence::Presence,
     sentinel_timer,
     signs::Signs,
@@ -258,6 +258,19 @@ impl Mesh {
             self.peer(to).await?
         };
         peer.call_queued(call, transfer).await
+    }
+
+    /// Opens a call whose payload is still arriving. Of the payload in `call`, only the length counts. Cancel-safe.
+    ///
+    /// Returns `None` if the peer is unreachable, the call is oversized, or the link has too many such calls.
+    pub async fn call_partial<P: serde::Serialize>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+    ) -> Option<PartialCall> {
+        let is_apart = self.0.context.config.large_apart;
+        let peer = if is_apart { self.peer_for_large(to, Flow::Free).await } else { self.peer(to).await };
+        PartialCall::open(&peer.ok()?, call).await
     }
 
     /// Sends a notification, dialling if necessary. Returns once it is queued, so it may still be lost with the

@@ -1,6 +1,7 @@
 //! One connection to a peer: its outgoing calls, and the driver that serves and monitors it.
 
 mod closed_port;
+pub(crate) mod partial;
 mod queued;
 
 use std::{
@@ -86,23 +87,23 @@ impl Drop for CallGuard<'_> {
     }
 }
 
-/// Counts a tunnel as a call in flight, and keeps its connection, until dropped.
-pub(crate) struct TunnelGuard(Arc<Peer>);
+/// Counts a tunnel or a partial call as in flight, and keeps its connection, until dropped.
+pub(crate) struct OwnedCallGuard(Arc<Peer>);
 
-impl TunnelGuard {
+impl OwnedCallGuard {
     fn begin(peer: &Arc<Peer>) -> Self {
         peer.calls_in_flight.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(peer))
     }
 }
 
-impl std::fmt::Debug for TunnelGuard {
+impl std::fmt::Debug for OwnedCallGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("TunnelGuard").field(&self.0.identity.node).finish()
+        f.debug_tuple("OwnedCallGuard").field(&self.0.identity.node).finish()
     }
 }
 
-impl Drop for TunnelGuard {
+impl Drop for OwnedCallGuard {
     fn drop(&mut self) {
         self.0.calls_in_flight.fetch_sub(1, Ordering::AcqRel);
     }
@@ -439,7 +440,7 @@ impl Peer {
         self: &Arc<Self>,
         call: Outbound<P>,
     ) -> Result<Tunnel, CallFailure> {
-        let open = TunnelGuard::begin(self);
+        let open = OwnedCallGuard::begin(self);
         let id = self.shared.next_id();
         let node = self.identity.node;
         let frame = call.frame(id);

@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes};
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::{error::CloseCode, peer::TunnelGuard};
+use crate::{error::CloseCode, peer::OwnedCallGuard};
 
 /// A bidirectional byte stream to a peer, like a TCP connection.
 ///
@@ -30,7 +30,7 @@ pub struct Tunnel {
     buffered: Bytes,
     is_finished: bool,
     /// Keeps the connection open on the dialling side.
-    _open: Option<TunnelGuard>,
+    _open: Option<OwnedCallGuard>,
 }
 
 impl Tunnel {
@@ -38,7 +38,7 @@ impl Tunnel {
     pub(crate) fn new(
         send: SendStream,
         (recv, buffered): (RecvStream, Bytes),
-        open: Option<TunnelGuard>,
+        open: Option<OwnedCallGuard>,
     ) -> Self {
         Self { send, recv, buffered, is_finished: false, _open: open }
     }

@@ -1,6 +1,8 @@
 //! `POST /v2/models/{model}[/versions/{version}]/infer`, `/generate` and `/generate_stream`: a body becomes a call, the
 //! answer becomes a body.
 
+mod preview;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
@@ -51,7 +53,10 @@ impl Form {
 /// A small request enters no further `async fn` to be decoded or encoded: each would copy the call or its response
 /// several times, and enlarge this future. For the same reason the rare branches are boxed.
 pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, mut room) = ctx.body().await?;
+    let (body, mut room, head_start) = match ctx.streamable_length() {
+        Some(length) => Box::pin(preview::stream_body(&mut ctx, target, length)).await?,
+        None => ctx.body().await.map(|(body, room)| (body, room, None))?,
+    };
     // Before decoding, which may wait for the worker pool.
     let _permit = ctx.enter()?;
     let request = match headers::json_length(&ctx.head.headers, body.len())? {
@@ -69,6 +74,7 @@ pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<
     };
     let mut inference = ctx.into_inference()?.ignoring(&request.ignored);
     inference.envelope.has_permit = true;
+    inference.set_head_start(head_start);
     room.grow(request.made)?;
     let (request, id, wants) = request.into_parts();
     let outcome = inference.infer(request).await;

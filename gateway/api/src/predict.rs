@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! curl --data-binary @part.jpg 'http://localhost:8080/v2/models/surface/predict?verdict'   # OK or NOK
-//! curl -F image=@part.jpg -F top_k=3 http://localhost:8080/v2/models/surface/predict       # all there is to know
+//! curl -F top_k=3 -F image=@part.jpg http://localhost:8080/v2/models/surface/predict       # all there is to know
 //! curl --data-binary @shift.csv http://localhost:8080/v2/models/tool-wear/predict
 //! ```
 //!
@@ -13,6 +13,7 @@ pub mod form;
 mod media;
 mod params;
 mod prediction;
+mod preview;
 
 use std::sync::{Arc, OnceLock};
 
@@ -66,10 +67,17 @@ pub fn answer<'a>(
         let mut content_type = content_type.unwrap_or_default().to_owned();
         let keep_as = (ctx.shared().config().recent > 0)
             .then(|| (ctx.state.id.to_str().unwrap_or_default().to_owned(), ctx.head.uri.path().to_owned()));
-        let (body, room) = ctx.collect_body().await?;
+        let length = ctx.streamable_length();
+        let streamed = ctx.stream_body(preview::HEAD_BYTES, |inference, head| {
+            let model =
+                inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict).ok()?;
+            preview::decode(model, &content_type, head, length?, parameters.clone())
+        });
+        let (body, room, head_start) = streamed.await?;
         let (element, mut body) = (body.as_element(), body.into_bytes());
 
-        let inference = ctx.inference()?;
+        let mut inference = ctx.inference()?;
+        inference.set_head_start(head_start);
         let model = inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict)?;
         if media::essence(&content_type) == "multipart/form-data" {
             let part = input_part(&body, &content_type, &mut parameters)?;

@@ -66,6 +66,12 @@ pub(crate) fn is_large(call: &InferCall) -> bool {
         })
 }
 
+/// Whether a call of raw tensors may run in chunks, judged without its payload's bytes.
+pub(crate) fn may_split(dispatcher: &Dispatcher, call: &InferCall) -> bool {
+    let allows = |model: &ModelInfo| may_serve(model, call) && Kind::of(model, None).is_some();
+    is_large(call) && split::has_many_rows(call) && dispatcher.cluster.models().iter().any(allows)
+}
+
 /// The timeouts of one large request, and whether it has made progress.
 pub(crate) struct LargeRequest<'a> {
     transit: &'a Transit,

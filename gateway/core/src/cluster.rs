@@ -10,7 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_balancer::{
-    CallError, InferCall, InferReply, LinkReport, Panic, Roster, TextCall, TextStream, Transit, TryCounts,
+    CallError, HeadStart, InferCall, InferReply, LinkReport, Panic, Roster, TextCall, TextStream, Transit,
+    TryCounts,
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_wire::{
@@ -76,6 +77,12 @@ pub trait InferenceBackend {
     ) -> BoxFuture<'a, Result<InferReply, CallError>> {
         let _ = transit;
         self.infer_borrowed(call)
+    }
+
+    /// Picks the node for a call whose payload is still arriving. With `None`, nothing is sent ahead.
+    fn head_start(&self, predicted: InferCall, transit: &Transit) -> Option<HeadStart> {
+        let _ = (predicted, transit);
+        None
     }
 
     /// Starts a generation, on as many nodes as it takes, but not on the `excluded`. Dropping the stream cancels it.

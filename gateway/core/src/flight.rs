@@ -24,6 +24,8 @@ pub struct Flight {
     pub queue_us: u64,
     pub run_us: u64,
     batch: u32,
+    /// The bytes that went to the first attempt's node during the upload.
+    streamed_bytes: u32,
     /// Who answered, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
@@ -43,6 +45,7 @@ impl From<&RunReport> for Flight {
             queue_us,
             run_us,
             batch,
+            streamed_bytes: 0,
             source: None,
             verdict: None,
         }
@@ -60,13 +63,19 @@ impl Flight {
             queue_us: 0,
             run_us: 0,
             batch: 0,
+            streamed_bytes: 0,
             source: None,
             verdict: None,
         }
     }
 
     pub(crate) fn with_transit(self, transit: &Transit) -> Self {
-        Self { link_us: transit.wait_us(), transfer_us: transit.transfer_us(), ..self }
+        Self {
+            link_us: transit.wait_us(),
+            transfer_us: transit.transfer_us(),
+            streamed_bytes: transit.streamed_bytes(),
+            ..self
+        }
     }
 
     pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {

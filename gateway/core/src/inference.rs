@@ -19,6 +19,7 @@ mod reasoning;
 mod routed;
 mod routed_text;
 mod shared_fields;
+pub(crate) mod streaming;
 mod task;
 mod tokenize;
 
@@ -52,6 +53,7 @@ pub use generation::{
 pub use options::{GenerationOptions, Prompt, Stops};
 pub use reasoning::first_token_of;
 pub use shared_fields::{MESSAGES_FIELDS, PROMPT_FIELDS, SHARED_FIELDS};
+pub use streaming::Preview;
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
 
 /// The parts of a request that its transport supplies: headers, metadata, or the head of a frame.

@@ -8,6 +8,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Uri, request::Parts};
+use hyper::body::Body as _;
+use lineside_balancer::HeadStart;
 use lineside_wire::{CallContext, Fault, ModelInfo};
 use tokio::time::Instant;
 
@@ -22,11 +24,14 @@ use crate::{
     endpoints::Target,
     errors::{Rejection, shown_name},
     gateway::{Gateway, described, shared::Shared},
-    inference::{Envelope, IgnoredFields, Inference},
+    inference::{
+        Envelope, IgnoredFields, Inference, Preview,
+        streaming::{Forwarder, STREAMED_BYTES_MIN},
+    },
     json::encoding,
     routing::escalation::Escalation,
     transport::{
-        body::{self, BodyLimits, Collected, InBody, Reservation},
+        body::{self, BodyLimits, BodyObserver, Collected, InBody, Reservation},
         compression, headers,
         shared_memory::Access,
         upload::{Upload, UploadTimes},
@@ -146,7 +151,39 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Like [`Self::body`], for a route that may send the body as one element.
-    pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
+    pub fn collect_body(&mut self) -> impl Future<Output = Result<(Collected, Reservation), Rejection>> {
+        self.collect_observed(None)
+    }
+
+    /// Returns the body's length, if it is known and worth streaming to a node.
+    #[inline]
+    pub fn streamable_length(&self) -> Option<usize> {
+        let length = usize::try_from(self.body.size_hint().exact()?).ok()?;
+        (length >= STREAMED_BYTES_MIN && self.job_timeout.is_none()).then_some(length)
+    }
+
+    /// Like [`Self::collect_body`], but forwards the payload to a node meanwhile. `preview` gets the body's first
+    /// `head_bytes`. The result goes to [`Inference::set_head_start`].
+    ///
+    /// # Errors
+    /// Those of [`Self::collect_body`]. A head start never fails a request.
+    pub async fn stream_body(
+        &mut self,
+        head_bytes: usize,
+        preview: impl FnOnce(&Inference<'_>, &[u8]) -> Option<Preview> + Send,
+    ) -> Result<(Collected, Reservation, Option<Box<HeadStart>>), Rejection> {
+        let mut forwarder = self.streamable_length().and_then(|length| {
+            let inference = Inference::new(self.gateway, self.caller, self.envelope().ok()?);
+            Some(Forwarder::new(inference, head_bytes, length, Box::new(preview)))
+        });
+        let (body, room) = self.collect_observed(forwarder.as_mut().map(|forwarder| forwarder as _)).await?;
+        Ok((body, room, forwarder.and_then(Forwarder::into_head_start)))
+    }
+
+    async fn collect_observed(
+        &mut self,
+        observer: Option<&mut dyn BodyObserver>,
+    ) -> Result<(Collected, Reservation), Rejection> {
         let packed = compression::of_request(&self.head.headers)?;
         self.gateway.shared.capacity.has_room_for(self.caller.charged, || self.live_model())?;
         let config = self.gateway.shared.config();
@@ -161,12 +198,13 @@ impl<'a> RequestContext<'a> {
         let room = &self.gateway.shared.bodies;
         let collected = match packed {
             None => {
-                body::collect_upload(
+                body::collect_observed(
                     self.body,
                     limits,
                     &mut upload,
                     room,
                     headers::tensors_at(&self.head.headers),
+                    observer,
                 )
                 .await
             }

@@ -5,6 +5,7 @@ pub mod body;
 pub mod compression;
 pub mod explain;
 pub mod headers;
+pub mod placeholder;
 pub mod proxies;
 pub mod query;
 pub mod response;

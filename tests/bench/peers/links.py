@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+import links_proxy
 from cables import (
     IMAGE_BYTES,
     TENSOR_BYTES,
@@ -168,7 +169,7 @@ def parts(site: CabledSite, mbit: int) -> str:
     return "; ".join(f"{ratio:.2f}" for ratio in [*ratios, beside(push, 1)])
 
 
-ROWS = {row.__name__: row for row in [overload, gateways, loss, change, responses, burst, joined, parts]}
+ROWS = {row.__name__: row for row in [*links_proxy.ROWS, overload, gateways, loss, change, responses, burst, joined, parts]}
 
 
 def main() -> None:

@@ -93,12 +93,13 @@ class Lan:
         """The bytes that a machine's limited cable has brought it, with their headers."""
         return int(json.loads(self.switch.run(f"tc -statistics -json qdisc show dev to-{name}"))[0]["bytes"])
 
-    def lose(self, name: str, percent: int) -> None:
-        """The machine loses this share of the packets that reach it. Needs nftables."""
+    def lose(self, name: str, percent: int, source: str = "") -> None:
+        """The machine loses this share of the packets that reach it, from all others or from one. Needs nftables."""
         machine = self.machines[name]
         machine.run("nft add table inet loss")
         machine.run("nft add chain inet loss input { type filter hook input priority 0 ; }")
-        machine.run(f"nft add rule inet loss input iifname eth0 numgen random mod 100 < {percent} drop")
+        match = f"ip saddr {ADDRESSES[source]}" if source else "iifname eth0"
+        machine.run(f"nft add rule inet loss input {match} numgen random mod 100 < {percent} drop")
 
     @contextlib.contextmanager
     def cut(self, *names: str) -> Iterator[None]:

@@ -44,6 +44,8 @@ pub(super) const CALL_US_MAX: u32 = 60_000_000;
 /// The load, health and latency of one peer.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
+    /// The sum of the costs of its bookings.
+    pub(super) booked_us: AtomicU64,
     /// This balancer's calls in flight.
     in_flight: AtomicU32,
     /// When `in_flight` last rose from 0.

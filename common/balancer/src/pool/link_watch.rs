@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_mesh::{Demand, Link, Transfer};
+use lineside_mesh::{Link, Transfer};
 use tokio::time::Instant;
 
 /// The link of one attempt.
@@ -15,8 +15,8 @@ pub(super) struct LinkWatch {
 }
 
 impl LinkWatch {
-    pub(super) fn new(link: Arc<Link>, demand: Option<&Demand>) -> Self {
-        Self { received_before: link.receiving_time(), transfer: demand.copied().map(Transfer::new), link }
+    pub(super) fn new(link: Arc<Link>, transfer: Option<Arc<Transfer>>) -> Self {
+        Self { received_before: link.receiving_time(), transfer, link }
     }
 
     /// Returns whether the request still waits for the link, so that nothing of it was sent.

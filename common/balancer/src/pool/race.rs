@@ -10,6 +10,8 @@
 //! [`History`] and [`StallDetector`] make the decisions. All timeouts of a call share one [`Alarm`], which registers no
 //! timer if the response is immediate.
 
+mod head_start;
+
 use std::{
     future::poll_fn,
     ops::Deref,
@@ -19,7 +21,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use lineside_mesh::{CallFailure, Demand, Destination, Outbound, Transfer};
+use lineside_mesh::{CallFailure, Demand, Destination, Outbound, PartialCall, Transfer};
 use lineside_wire::{
     CallContext, Executed, Fault, NodeId,
     line::{LineParams, YIELDED_PARAMETER},
@@ -72,6 +74,8 @@ struct Race<'a, T> {
     call: &'a InferCall,
     transit: Option<&'a Transit>,
     demand: Option<Box<Demand>>,
+    /// What a head start has sent to the first attempt's peer.
+    partial: Option<Box<PartialCall>>,
     /// The last rejection by a node's link. It says more than that the node is busy.
     link_fault: Option<Box<(NodeId, Fault)>>,
     history: History,
@@ -98,7 +102,11 @@ pub(super) async fn run<T: Transport>(
     let mut race = Race::new(pool, &tries, call, transit, now);
     let mut in_flight = InFlight::new(&pool.balancer);
     let mut alarm = Alarm::default();
-    match race.next_lease(Why::First, now) {
+    match if race.demand.is_some() {
+        race.lease_after_head_start(now)
+    } else {
+        race.next_lease(Why::First, now)
+    } {
         Step::Begin(lease, why) => in_flight.add(race.start(lease, why, now)),
         Step::Done(result) => return result,
         Step::Wait | Step::Backoff(_) => unreachable!("`next_lease` begins an attempt or ends the call"),
@@ -148,6 +156,7 @@ impl<'a, T: Transport> Race<'a, T> {
             call,
             transit,
             demand: pool.demand(call, transit.map_or(0, |transit| transit.caller), now),
+            partial: None,
             link_fault: None,
             history: History::new(&call.context, tries.attempts_max),
             stall_timeouts,
@@ -199,26 +208,26 @@ impl<'a, T: Transport> Race<'a, T> {
         let call = self.call;
         let context = CallContext { timeout_us: Some(micros(left)), attempt, ..call.context.clone() };
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
-        let (future, stall, link) = match own.and_then(|own| own.infer(&call.params, &call.payload, &context))
-        {
-            // An in-process call has no connection that could stall.
-            Some(future) => (future, StallDetector::new(None, None, now.into_std()), None),
-            None => {
-                let signs = self.stall_timeouts.and_then(|_| self.pool.transport.signs(to));
-                let link = self
-                    .pool
-                    .transport
-                    .link(to.node)
-                    .map(|link| LinkWatch::new(link, self.demand.as_deref()));
-                let transfer = link.as_ref().and_then(|link| link.transfer.clone());
-                let future = if context.is_line() {
-                    self.send(to, context, transfer, LineParams::new(&call.params))
-                } else {
-                    self.send(to, context, transfer, &call.params)
-                };
-                (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
-            }
-        };
+        let (future, stall, link) =
+            match own.and_then(|own| own.infer(&call.params, &call.payload, &context)) {
+                // An in-process call has no connection that could stall.
+                Some(future) => (future, StallDetector::new(None, None, now.into_std()), None),
+                None if self.partial.is_some() => self.complete_partial(to, now),
+                None => {
+                    let signs = self.stall_timeouts.and_then(|_| self.pool.transport.signs(to));
+                    let link =
+                        self.pool.transport.link(to.node).map(|link| {
+                            LinkWatch::new(link, self.demand.as_deref().copied().map(Transfer::new))
+                        });
+                    let transfer = link.as_ref().and_then(|link| link.transfer.clone());
+                    let future = if context.is_line() {
+                        self.send(to, context, transfer, LineParams::new(&call.params))
+                    } else {
+                        self.send(to, context, transfer, &call.params)
+                    };
+                    (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
+                }
+            };
         Box::new(Attempt { future: future.instrument(span), lease, why, started_at: now, stall, link })
     }
 

@@ -30,6 +30,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(2);
 pub(super) struct Pacer {
     /// The payloads of calls from other machines.
     pub(super) payloads: Arrivals,
+    /// Those that come at their source's pace, which is only a lower bound of the link's rate.
+    pub(super) partial_payloads: Arrivals,
     pub(super) last_call_at: Option<Instant>,
     /// When the bytes that were read have had their time.
     free_at: Option<Instant>,
@@ -38,14 +40,17 @@ pub(super) struct Pacer {
 impl Pacer {
     /// Accounts for bytes of a model that were read. Returns when to read on, or `None` for at once.
     pub(super) fn on_read(&mut self, bytes: usize, now: Instant) -> Option<Instant> {
-        let expects_calls = self.payloads.any_within(CALLS_EXPECTED_FOR, now)
+        let any_within =
+            |time| self.payloads.any_within(time, now) || self.partial_payloads.any_within(time, now);
+        let expects_calls = any_within(CALLS_EXPECTED_FOR)
             || self.last_call_at.is_some_and(|at| now < at + CALLS_EXPECTED_FOR);
         if !expects_calls {
             return None;
         }
-        let is_arriving = self.payloads.any_within(ARRIVING_FOR, now);
+        let is_arriving = any_within(ARRIVING_FOR);
         let divisor = if is_arriving { BESIDE_PAYLOAD_DIVISOR } else { BETWEEN_CALLS_DIVISOR };
         let link = self.payloads.meter.fresh_rate(now).unwrap_or(Rate::FAST_ETHERNET);
+        let link = self.partial_payloads.meter.fresh_rate(now).map_or(link, |partial| partial.max(link));
         let start = self.free_at.filter(|at| now < *at + CATCH_UP_MAX).unwrap_or(now);
         self.free_at = Some(start + Rate(link.0 / divisor).max(RATE_MIN).time_for(bytes));
         self.free_at.filter(|at| now < *at)

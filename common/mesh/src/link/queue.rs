@@ -4,6 +4,8 @@
 //! lanes share the link by stride scheduling. A *window* limits the bytes that are granted but not acknowledged, since
 //! nothing can overtake those.
 
+mod partial;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
@@ -73,6 +75,8 @@ pub(super) struct Slice {
     pub(super) ticket: Ticket,
     pub(super) bytes: usize,
     pub(super) is_last: bool,
+    /// Whether its source, not the link, sets the pace. It then says nothing about the link's rate.
+    is_source_limited: bool,
     granted_at: Instant,
 }
 
@@ -87,7 +91,7 @@ pub(super) enum Decision {
 /// The transfers to one peer. Whoever holds their payloads bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    lanes: [Lane; 3],
+    lanes: [Lane; 4],
     pub(super) meter: RateMeter,
     /// The round-trip time of the idle link.
     pub(super) min_rtt: Duration,
@@ -99,6 +103,7 @@ pub(super) struct Queue {
 const LINE: usize = 0;
 const SMALL: usize = 1;
 const LARGE: usize = 2;
+const PARTIAL: usize = 3;
 
 #[derive(Debug, Default)]
 struct Lane {
@@ -127,9 +132,25 @@ struct Entry {
     is_stalled: bool,
     /// Since when every sweep has found it late.
     late_since: Option<Instant>,
+    /// Whether its source may offer more bytes.
+    is_open: bool,
 }
 
 impl Entry {
+    const fn new(demand: Demand, now: Instant) -> Self {
+        Self {
+            demand,
+            unsent: demand.bytes,
+            in_flight: 0,
+            enqueued_at: now,
+            granted_at: None,
+            quiet_since: now,
+            is_stalled: false,
+            late_since: None,
+            is_open: false,
+        }
+    }
+
     /// Returns the bytes for which later transfers wait.
     const fn backlog(&self) -> usize {
         if self.is_stalled { 0 } else { self.unsent + self.in_flight }
@@ -187,7 +208,7 @@ impl Queue {
         let time = measured.or(of_link).unwrap_or(Rate::GIGABIT).time_for(ahead + demand.bytes);
         // An idle lane takes any request, which corrects a wrong rate.
         let may_reject = measured.is_some() && ahead > 0;
-        let queued_calls = self.lanes.iter().map(|lane| lane.entries.len() as u64).sum();
+        let queued_calls = self.lanes[..PARTIAL].iter().map(|lane| lane.entries.len() as u64).sum();
         Forecast {
             time,
             queued_calls,
@@ -196,21 +217,14 @@ impl Queue {
     }
 
     pub(super) fn enqueue(&mut self, demand: Demand, now: Instant) -> Ticket {
-        let ticket = self.next_ticket(&demand);
+        self.insert(self.next_ticket(&demand), Entry::new(demand, now))
+    }
+
+    fn insert(&mut self, ticket: Ticket, entry: Entry) -> Ticket {
         self.sequence += 1;
-        if demand.is_line {
-            self.last_part_at = Some(now);
+        if entry.demand.is_line {
+            self.last_part_at = Some(entry.enqueued_at);
         }
-        let entry = Entry {
-            demand,
-            unsent: demand.bytes,
-            in_flight: 0,
-            enqueued_at: now,
-            granted_at: None,
-            quiet_since: now,
-            is_stalled: false,
-            late_since: None,
-        };
         self.lanes[ticket.lane].entries.insert(ticket, entry);
         ticket
     }
@@ -225,15 +239,24 @@ impl Queue {
         let Some(entry) = lane.entries.get_mut(&slice.ticket) else { return };
         entry.in_flight -= slice.bytes;
         (entry.quiet_since, entry.is_stalled) = (now, false);
-        let is_delivered = entry.backlog() == 0;
+        let is_delivered = entry.backlog() == 0 && !entry.is_open;
+        self.measure(slice, now);
+        if is_delivered {
+            self.remove(slice.ticket);
+        }
+    }
+
+    fn measure(&mut self, slice: Slice, now: Instant) {
+        if slice.is_source_limited {
+            self.meter.skip(now);
+            return self.lanes.iter_mut().for_each(|lane| lane.meter.skip(now));
+        }
         self.meter.record(slice.bytes, slice.granted_at, now);
         let weight = self.rate().time_for(slice.bytes).div_duration_f64(SHARE_MEMORY).min(1.0);
         for (index, lane) in self.lanes.iter_mut().enumerate().filter(|(_, lane)| !lane.entries.is_empty()) {
             lane.meter.record(slice.bytes, slice.granted_at, now);
-            lane.yielded += weight * (f64::from(index != slice.ticket.lane) - lane.yielded);
-        }
-        if is_delivered {
-            self.remove(slice.ticket);
+            let has_yielded = slice.ticket.lane != index && slice.ticket.lane != PARTIAL;
+            lane.yielded += weight * (f64::from(has_yielded) - lane.yielded);
         }
     }
 
@@ -248,7 +271,11 @@ impl Queue {
         if window < self.in_flight() + bytes {
             return None;
         }
-        let next = heads.into_iter().flatten().min_by_key(|head| self.pass_after(head.lane, bytes))?;
+        let complete = heads.into_iter().take(PARTIAL).flatten();
+        let Some(next) = complete.min_by_key(|head| self.pass_after(head.lane, bytes)) else {
+            return heads[PARTIAL]
+                .map(|ticket| (ticket, Decision::Send(self.grant_partial(ticket, bytes, now))));
+        };
         let ticket = self.neglected(now).unwrap_or(next);
         let lane = &self.lanes[ticket.lane];
         let lateness = lane.entries[&ticket].lateness(lane.ahead_of(ticket), lane.rate(now), now);
@@ -325,14 +352,18 @@ impl Queue {
         entry.unsent -= bytes;
         entry.in_flight += bytes;
         entry.granted_at = Some(now);
-        Slice { ticket, bytes, is_last, granted_at: now }
+        Slice { ticket, bytes, is_last, is_source_limited: false, granted_at: now }
     }
 
     /// Returns a transfer that has begun, and is due for its keep-alive.
     fn neglected(&self, now: Instant) -> Option<Ticket> {
         let is_due =
             |entry: &Entry| entry.can_send() && entry.granted_at.is_some_and(|at| at + KEEP_ALIVE <= now);
-        self.lanes.iter().flat_map(Lane::begun).find(|(_, entry)| is_due(entry)).map(|(ticket, _)| *ticket)
+        self.lanes[..PARTIAL]
+            .iter()
+            .flat_map(Lane::begun)
+            .find(|(_, entry)| is_due(entry))
+            .map(|(ticket, _)| *ticket)
     }
 
     const fn pass_after(&self, lane: usize, bytes: usize) -> u64 {

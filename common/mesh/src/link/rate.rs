@@ -12,7 +12,7 @@ const SAMPLE_BYTES: u64 = 8 << 20;
 const SAMPLES_MAX: usize = 8;
 
 /// Fewer bytes measure the round trip rather than the rate.
-const FIRST_BYTES_MIN: u64 = 256 << 10;
+pub(super) const FIRST_BYTES_MIN: u64 = 256 << 10;
 
 /// How long a rate is believed without a transfer. A link that is avoided for its rate is then tried again.
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(30);
@@ -43,6 +43,8 @@ pub(super) struct RateMeter {
     current: Sample,
     rate: Option<Rate>,
     delivered_at: Option<Instant>,
+    /// When bytes last arrived that were not measured.
+    skipped_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,7 +70,7 @@ impl RateMeter {
             self.samples.clear();
             self.current = Sample::default();
         }
-        let since = self.delivered_at.replace(now).map_or(since, |last| last.max(since));
+        let since = self.delivered_at.replace(now).max(self.skipped_at).map_or(since, |last| last.max(since));
         self.current = self.current.plus(Sample { bytes: bytes as u64, time: now - since });
         // The first acknowledgements of a connection can be slow, and must not decide alone.
         if self.samples.is_empty() && self.current.bytes < FIRST_BYTES_MIN {
@@ -88,6 +90,11 @@ impl RateMeter {
         }
     }
 
+    /// Leaves a delivery out, together with the time that later bytes have waited behind it.
+    pub(super) const fn skip(&mut self, now: Instant) {
+        self.skipped_at = Some(now);
+    }
+
     /// Returns the last measured rate, however old.
     pub(super) const fn rate(&self) -> Option<Rate> {
         self.rate
@@ -97,8 +104,8 @@ impl RateMeter {
         self.rate.filter(|_| self.has_delivered_within(FRESH_FOR, now))
     }
 
-    pub(super) const fn delivered_at(&self) -> Option<Instant> {
-        self.delivered_at
+    pub(super) fn delivered_at(&self) -> Option<Instant> {
+        self.delivered_at.max(self.skipped_at)
     }
 
     pub(super) fn has_delivered_within(&self, time: Duration, now: Instant) -> bool {

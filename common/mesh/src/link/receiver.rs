@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use lineside_wire::{FrameKind, Message, method};
+use lineside_wire::{FrameKind, Message, RequestId, method};
 use tokio::time::Instant;
 
 use super::{Link, Links, lock, responses::Arrival};
@@ -10,11 +10,16 @@ use super::{Link, Links, lock, responses::Arrival};
 /// Progress is reported in steps of this size rather than for each packet.
 const STEP_BYTES: usize = 16 << 10;
 
+/// The id of a partial call, which has a stream of its own. It tells the peer that the link may be faster than the frame.
+pub(crate) const PARTIAL_ID: RequestId = RequestId(1 << 52);
+
 /// What a stream brings in.
 #[derive(Clone, Debug)]
 pub(crate) enum Inflow {
     /// Requests from another machine.
     Requests(Arc<Links>),
+    /// A request that another machine forwards while it receives it.
+    Partial(Arc<Links>),
     /// Pieces of a model from another machine.
     Model(Arc<Links>),
     Responses(Arc<Link>),
@@ -30,11 +35,12 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     pub(crate) fn new(inflow: &Inflow, kind: FrameKind, document: &[u8], frame_bytes: usize) -> Box<Self> {
-        let is_push = || {
-            matches!(Message::decode(kind, document), Ok(Message::Request { method: method::MODELS_PUT, .. }))
-        };
         let inflow = match inflow {
-            Inflow::Requests(links) if is_push() => Inflow::Model(Arc::clone(links)),
+            Inflow::Requests(links) => match Message::decode(kind, document) {
+                Ok(Message::Request { method: method::MODELS_PUT, .. }) => Inflow::Model(Arc::clone(links)),
+                Ok(Message::Request { id: PARTIAL_ID, .. }) => Inflow::Partial(Arc::clone(links)),
+                _ => inflow.clone(),
+            },
             other => other.clone(),
         };
         Box::new(Self { inflow, arrival: Arrival { bytes: 0, frame_bytes, since: Instant::now() } })
@@ -51,6 +57,7 @@ impl Receiver {
         match &self.inflow {
             Inflow::Model(links) => return lock(&links.pacer).on_read(arrival.bytes, now),
             Inflow::Requests(links) => _ = lock(&links.pacer).payloads.record(arrival, now),
+            Inflow::Partial(links) => _ = lock(&links.pacer).partial_payloads.record(arrival, now),
             Inflow::Responses(link) => {
                 let busy = lock(&link.state).responses.arrivals.record(arrival, now);
                 link.receiving_us.fetch_add(busy.as_micros() as u64, Relaxed);

@@ -1,5 +1,7 @@
 //! Writes a large frame in the slices that its link grants.
 
+pub(crate) mod partial;
+
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -128,8 +130,7 @@ impl Sender {
         let mut stopped = pin!(stream.stopped());
         while let Some((slice, number)) = self.next.take() {
             if direction == Direction::Request {
-                // quinn then sends overlapping transfers in the order of their slices, and after small calls.
-                stream.set_priority(-1 - (number & (u32::MAX >> 1)).cast_signed())?;
+                stream.set_priority(priority(number))?;
             }
             let mut batch = self.cut(slice, &mut chunks);
             let written = stream.write_all_chunks(&mut batch).await;
@@ -208,8 +209,13 @@ impl Drop for Sender {
     }
 }
 
+/// Returns the priority with which quinn sends overlapping transfers in the order of their slices, after small calls.
+const fn priority(slice_number: u32) -> i32 {
+    -1 - (slice_number & (u32::MAX >> 1)).cast_signed()
+}
+
 /// Moves the first `bytes` of `chunks` to `batch`, without copying.
-fn take(chunks: &mut VecDeque<Bytes>, mut bytes: usize, batch: &mut Vec<Bytes>) {
+pub(crate) fn take(chunks: &mut VecDeque<Bytes>, mut bytes: usize, batch: &mut Vec<Bytes>) {
     while bytes > 0
         && let Some(mut chunk) = chunks.pop_front()
     {

@@ -106,6 +106,19 @@ impl Cable {
         self.now - start
     }
 
+    /// Offers `bytes` of a partial payload in each step.
+    fn stream(&mut self, ticket: Ticket, bytes: usize, steps: usize) {
+        let mut pending = 0;
+        for _ in 0..steps {
+            pending = if self.queue.offer(ticket, pending + bytes) { 0 } else { pending + bytes };
+            self.step();
+        }
+    }
+
+    fn open(&mut self, bytes: usize) -> Option<Ticket> {
+        self.queue.open(Demand { bytes, ..Demand::default() }, self.now)
+    }
+
     fn longest_silence(&self, of: Ticket) -> Duration {
         let times: Vec<_> =
             self.granted.iter().filter(|(ticket, _)| *ticket == of).map(|(_, at)| *at).collect();
@@ -297,4 +310,42 @@ fn a_model_gets_half_of_the_cable_between_calls_and_a_twelfth_beside_a_payload()
         [ms(0), ms(100), TIMEOUT].map(|after| pause(&mut pacer, now + after)),
         [Some(12), Some(2), None]
     );
+}
+
+#[test]
+fn a_partial_payload_gets_only_the_time_that_complete_ones_leave() {
+    let mut cable = Cable::new(Rate::FAST_ETHERNET);
+    let demand = Demand { bytes: IMAGE, ..Demand::default() };
+    let alone = cable.queue.forecast(&demand, cable.now).time;
+    let partial = cable.open(4 * IMAGE).unwrap();
+    cable.stream(partial, 3 * IMAGE, 1);
+    assert_eq!(cable.queue.forecast(&demand, cable.now).time, alone);
+    let complete = cable.send(IMAGE, 0).unwrap();
+    assert!(cable.until_delivered(complete) < alone + ms(30));
+    assert_eq!(cable.granted.last().unwrap().0, partial);
+}
+
+#[test]
+fn a_slow_source_measures_a_new_link_once_and_then_leaves_its_rate_alone() {
+    let mut cable = Cable::unmeasured(Rate::FAST_ETHERNET);
+    let partial = cable.open(4 * IMAGE).unwrap();
+    cable.stream(partial, 500, 1_000);
+    let rate = cable.queue.meter.rate().unwrap();
+    assert!(rate.0.abs_diff(cable.rate.0) < cable.rate.0 / 20, "{rate:?}");
+    cable.stream(partial, 500, 20_000);
+    assert_eq!(cable.queue.meter.rate(), Some(rate));
+}
+
+#[test]
+fn partial_payloads_are_bounded_in_number_and_bytes_until_they_are_closed_and_delivered() {
+    for (bytes, count) in [(TENSOR, 32), (64 << 20, 4)] {
+        let mut cable = Cable::new(Rate::FAST_ETHERNET);
+        let tickets: Vec<_> = (0..200).filter_map(|_| cable.open(bytes)).collect();
+        assert_eq!(tickets.len(), count);
+        cable.stream(tickets[0], TENSOR - 1, 1);
+        cable.queue.close(tickets[0], 0);
+        assert_eq!((cable.open(bytes), cable.queue.unsent()), (None, 0));
+        cable.pass(ms(100));
+        assert!(cable.open(bytes).is_some());
+    }
 }

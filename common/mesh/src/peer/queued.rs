@@ -72,7 +72,7 @@ impl Peer {
         await_response(id, &mut frames).await
     }
 
-    fn rejection(&self, TooLate(late_by): TooLate) -> CallFailure {
+    pub(super) fn rejection(&self, TooLate(late_by): TooLate) -> CallFailure {
         let text = format!(
             "the network link to {} is too busy to carry this request within its timeout, so it was not sent; \
              try again, or send less data, such as a JPEG file instead of a tensor",

@@ -72,3 +72,25 @@ async fn a_call_that_is_not_polled_holds_up_no_other_and_leaves_the_queue_when_d
     drop(stuck);
     assert_eq!(shards.queued_bytes(), 0);
 }
+
+#[tokio::test]
+async fn a_partial_call_withholds_its_last_byte_and_completes_from_any_point() {
+    let shards = Shards::connected().await;
+    let payload = Bytes::from(Vec::from_iter(0..251).repeat(LARGE / 251));
+    let mut call = Outbound::new(method::INFER, Empty {});
+    call.payload.push(payload.clone());
+    for sent_min in [0, 1, LARGE / 2, payload.len() - 1] {
+        let mut partial =
+            shards.shards[0].mesh.call_partial(shards.node.destination(), call.clone()).await.unwrap();
+        while partial.sent() < sent_min {
+            assert!(partial.forward(payload.len(), |range| payload.slice(range)).now_or_never().is_none());
+            tokio::task::yield_now().await;
+        }
+        let mut rest = Demand::default();
+        rest.bytes = payload.len() - partial.sent();
+        assert!(rest.bytes > 0);
+        let reply = partial.complete(call.payload.clone(), Transfer::new(rest)).await.unwrap();
+        assert!(reply.payload.starts_with(&payload));
+        assert_eq!(shards.queued_bytes(), 0);
+    }
+}

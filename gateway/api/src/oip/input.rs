@@ -7,7 +7,10 @@ use base64::{
 use bytes::Bytes;
 use lineside_gateway_core::{
     json::bounded::{List, Named, Text},
-    transport::shared_memory::{Access, Place},
+    transport::{
+        placeholder,
+        shared_memory::{Access, Place},
+    },
 };
 use lineside_wire::{
     Datatype, Fault, FaultCode, Limits, PayloadBuilder, RANK_MAX, Shape, TENSORS_MAX, TensorHeader,
@@ -111,7 +114,10 @@ impl Inputs {
         let datatype = draft.datatype.ok_or_else(|| self.missing(&draft, "datatype"))?;
         let shape = draft.shape.take().ok_or_else(|| self.missing(&draft, "shape"))?;
         let bytes = self.bytes(&mut draft, &shape, datatype)?;
-        shape.check(datatype, &bytes).map_err(|error| self.about(&draft, &error.to_string()))?;
+        // These types are checked by their content, which a preview does not have yet.
+        if !matches!(datatype, Datatype::Bytes | Datatype::Bool) || placeholder::offset_of(&bytes).is_none() {
+            shape.check(datatype, &bytes).map_err(|error| self.about(&draft, &error.to_string()))?;
+        }
         let shape = shape.dims().to_vec();
         let byte_length = bytes.len() as u64;
         let name = draft.name.unwrap_or_default();

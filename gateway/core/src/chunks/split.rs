@@ -40,6 +40,13 @@ const TABLE_TIME_US: i64 = 500_000;
 /// The length before an element of a BYTES tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
+pub(super) fn has_many_rows(call: &InferCall) -> bool {
+    call.params
+        .inputs
+        .iter()
+        .all(|input| input.shape.first().is_some_and(|rows| *rows >= SPLIT_ROWS_MIN as u64))
+}
+
 /// What the rows of a request are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

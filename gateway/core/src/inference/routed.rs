@@ -59,9 +59,7 @@ impl Inference<'_> {
             return Ok(shared(Box::pin(escalation.run(attempt, request)).await?));
         }
         route.count_request();
-        let InferCall { params, context, .. } = &*call;
-        let is_sequence =
-            context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"));
+        let (params, is_sequence) = (&call.params, is_sequence(call));
         let is_routable = !is_sequence && !is_pinned(gateway, route, params.version.is_some());
         let mut escalates = is_routable && params.task == Some(Task::Predict) && route.escalates();
         // Before the call, in which the model's last node may die.
@@ -138,6 +136,23 @@ impl Inference<'_> {
         }))
     }
 
+    /// Changes `call` as [`Self::call_routed`] will for the edge, and counts nothing.
+    pub(super) fn predict_edge_call(&self, route: &Route, call: &mut InferCall) -> Result<(), Fault> {
+        let egress =
+            self.caller.egress().forbid(self.envelope.is_local_only).take(&mut call.params.parameters)?;
+        if is_sequence(call) || is_pinned(self.gateway, route, call.params.version.is_some()) {
+            return Ok(());
+        }
+        // How many calls will be ahead after the upload is not known.
+        if route.can_fall_back(Reason::Full, egress) {
+            limit_queue_time(call);
+        }
+        if call.params.task == Some(Task::Predict) && route.escalates() {
+            call.params = route.prepared(&call.params, &self.gateway.cluster.models());
+        }
+        Ok(())
+    }
+
     /// Finishes a call that is slow, or whose model's last calls have timed out.
     async fn guard(
         &self,
@@ -200,6 +215,10 @@ impl Inference<'_> {
         };
         (attempt, Prediction { params, payload, egress, owner: self.caller.owner() })
     }
+}
+
+fn is_sequence(InferCall { params, context, .. }: &InferCall) -> bool {
+    context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"))
 }
 
 /// Whether the request names a version of a model that the cluster has: no other model may answer for that version.

@@ -47,6 +47,30 @@ pub struct TaskModel {
     pub spec: Option<&'static TaskSpec>,
 }
 
+impl TaskModel {
+    /// Returns the request that runs the model's task on `input`.
+    pub fn request(self, input: TaskInput) -> TensorRequest {
+        let mut payload = PayloadBuilder::new();
+        payload.push_pieces(input.pieces);
+        let header = TensorHeader {
+            name: input.name.to_owned(),
+            datatype: Datatype::Bytes,
+            shape: vec![input.elements.into()],
+            byte_length: payload.length() as u64,
+        };
+        let params = InferParams {
+            model: self.name,
+            version: self.version,
+            inputs: vec![header],
+            outputs: Vec::new(),
+            parameters: input.parameters,
+            task: Some(self.task),
+            classification: Default::default(),
+        };
+        TensorRequest::new(params, payload)
+    }
+}
+
 /// The one input of a task, of BYTES.
 pub struct TaskInput {
     /// The name of the input.
@@ -171,25 +195,9 @@ impl Inference<'_> {
         room: Reservation,
     ) -> Result<TaskResponse, InferenceError> {
         self.charge(model.name.as_str(), input.items)?;
-        let mut payload = PayloadBuilder::new();
-        payload.push_pieces(input.pieces);
-        let header = TensorHeader {
-            name: input.name.to_owned(),
-            datatype: Datatype::Bytes,
-            shape: vec![input.elements.into()],
-            byte_length: payload.length() as u64,
-        };
-        let params = InferParams {
-            model: model.name,
-            version: model.version,
-            inputs: vec![header],
-            outputs: Vec::new(),
-            parameters: input.parameters,
-            task: Some(model.task),
-            classification: Default::default(),
-        };
-        let permit = self.permit_for(params.model.as_str())?;
-        let mut call = self.cluster_call(TensorRequest::new(params, payload));
+        let request = model.request(input);
+        let permit = self.permit_for(request.params.model.as_str())?;
+        let mut call = self.cluster_call(request);
         let outcome = self.call(&mut call).await;
         drop((call, permit, room));
         let Inferred { reply, room, flight, summary } = outcome?;

@@ -35,7 +35,7 @@ use prometheus_client::{
 pub use lineside_records_quality as quality;
 
 pub use inferences::{Outcome, Pending, STEPS, Totals, longest};
-pub use links::register_links;
+pub use links::{register_bodies, register_links};
 pub use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub use requests::RequestCounts;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use futures_util::future::poll_immediate;
+use futures_util::future::{BoxFuture, poll_immediate};
 use http::StatusCode;
 use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
@@ -77,6 +77,11 @@ impl MemoryBudget {
         let mut reserved = Reservation { room: Arc::clone(self), bytes: 0 };
         reserved.grow(bytes)?;
         Ok(reserved)
+    }
+
+    /// Returns the bytes that are reserved.
+    pub fn taken(&self) -> usize {
+        self.taken.load(Ordering::Relaxed)
     }
 
     /// Takes room for `bytes` more, or leaves everything as it was.
@@ -251,12 +256,29 @@ pub async fn collect(
 ///
 /// # Errors
 /// Those of [`collect`].
-pub async fn collect_upload(
+pub fn collect_upload(
     body: &mut InBody,
     limits: BodyLimits,
     upload: &mut Upload,
     room: &Arc<MemoryBudget>,
     tensors_at: usize,
+) -> impl Future<Output = Result<(Collected, Reservation), Rejection>> {
+    collect_observed(body, limits, upload, room, tensors_at, None)
+}
+
+/// Works on the start of a body while its next piece is awaited.
+pub(crate) trait BodyObserver: Send {
+    /// The future is dropped when the next piece arrives.
+    fn on_progress<'a>(&'a mut self, received: &'a [u8]) -> BoxFuture<'a, ()>;
+}
+
+pub(crate) async fn collect_observed(
+    body: &mut InBody,
+    limits: BodyLimits,
+    upload: &mut Upload,
+    room: &Arc<MemoryBudget>,
+    tensors_at: usize,
+    mut observer: Option<&mut dyn BodyObserver>,
 ) -> Result<(Collected, Reservation), Rejection> {
     let announced = body.size_hint().exact().unwrap_or(0);
     let announced = usize::try_from(announced).unwrap_or(usize::MAX);
@@ -288,10 +310,31 @@ pub async fn collect_upload(
         bytes.extend_from_slice(&piece);
         // So that the connection reads into the same buffer again, which is still in the cache.
         drop(piece);
-        match next(body, limits.after(upload)).await? {
+        let more = match &mut observer {
+            None => next(body, limits.after(upload)).await,
+            Some(observer) => {
+                Box::pin(next_beside(observer.on_progress(&bytes[skipped..]), body, limits.after(upload)))
+                    .await
+            }
+        };
+        match more? {
             Some(more) => piece = more,
             None => return Ok((Collected::with_length(bytes, skipped), reserved)),
         }
+    }
+}
+
+/// Waits for the next piece while `work` runs. That is polled first, so it also sees the last piece.
+async fn next_beside(
+    work: BoxFuture<'_, ()>,
+    body: &mut InBody,
+    limits: BodyLimits,
+) -> Result<Option<Bytes>, Rejection> {
+    let mut piece = std::pin::pin!(next(body, limits));
+    tokio::select! {
+        biased;
+        () = work => piece.await,
+        piece = &mut piece => piece,
     }
 }
 

@@ -12,8 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_balancer::{
-    CallError, InferCall, InferReply, LinkReport, Panic, Pool, Roster, TextCall, TextStream, Transit,
-    TryCounts,
+    CallError, HeadStart, InferCall, InferReply, LinkReport, Panic, Pool, Roster, TextCall, TextStream,
+    Transit, TryCounts,
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
@@ -114,6 +114,10 @@ impl InferenceBackend for ClusterBackend {
             return self.infer_borrowed(call);
         }
         self.pool.infer_tracked(self.policy.tries(), call, transit)
+    }
+
+    fn head_start(&self, predicted: InferCall, transit: &Transit) -> Option<HeadStart> {
+        self.own_only.is_none().then(|| self.pool.head_start(predicted, transit))?
     }
 
     fn generate(

@@ -7,7 +7,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 
-use super::{Allowances, ClientKey, Cost, Exchange, Limiter, Limits, NameHasher, RateLimited};
+use super::{Allowances, ClientKey, Cost, Demand, Exchange, Limiter, Limits, NameHasher, RateLimited};
 use crate::{
     admission::{
         auth::{Caller, KeyRing, Who},
@@ -88,6 +88,12 @@ impl RateLimits {
             self.rejections.limited(limited.limit);
             limited.with_jitter(rand::random())
         })
+    }
+
+    /// Returns whether `caller` could pay for a body of this length now, without charging it.
+    pub(crate) fn admits_bytes(&self, caller: &Caller, bytes: u64) -> bool {
+        let admits = |limiter: &Limiter| limiter.check(Demand::first(caller.charged, bytes)).is_ok();
+        self.limits.load().bytes.as_deref().is_none_or(admits)
     }
 
     /// Records the remaining quota of `caller` in `allowances`, without charging it.

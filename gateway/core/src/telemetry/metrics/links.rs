@@ -1,15 +1,28 @@
-//! The links to nodes, read at each scrape.
+//! The links to nodes and the bytes held for them, read at each scrape.
 
 use lineside_balancer::LinkReport;
 use lineside_wire::{MemberRow, Role};
 use prometheus_client::{
-    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::{ConstGauge, Gauge},
+    },
     registry::Registry,
 };
 
 use super::label_value;
 
 type ByNode<M> = Family<[(&'static str, String); 2], M>;
+
+/// Adds the used part of the memory budget to one scrape.
+pub fn register_bodies(registry: &mut Registry, bytes: usize) {
+    registry.register(
+        "lineside_http_body_bytes",
+        "Memory held by requests and responses",
+        ConstGauge::new(bytes as i64),
+    );
+}
 
 /// Adds the link to each node among `members` to one scrape.
 pub fn register_links(registry: &mut Registry, report: &LinkReport, members: &[MemberRow]) {
