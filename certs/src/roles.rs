@@ -3,7 +3,7 @@
 //! `enrol.join` is not in it, and `lineside certs roles` does not show it: whoever calls that has no certificate, and hence
 //! no role. It is the one method of a protocol of its own, which has no other; between members there is no such method.
 
-use lineside_wire::{Role, method};
+use lineside_wire::{Role, gateway_method, method};
 
 use Role::{Admin, Client, Gateway, Node};
 
@@ -62,6 +62,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CLUSTER_WATCH, EVERYBODY),
     (method::CLUSTER_STATUS, EVERYBODY),
     (method::GATEWAY_ACTIVITY, EVERYBODY),
+    (GATEWAY_LOAD, &[Node, Gateway]),
+    (gateway_method::REQUESTS_LIST, EVERYBODY),
     (method::GATEWAY_USAGE, &[Node, Gateway]),
     (method::UPSTREAMS_LIST, EVERYBODY),
     // It spends budget. A command on a member's machine has that member's identity.
@@ -94,6 +96,9 @@ pub const TABLE: &[(&str, &[Role])] = &[
 
 /// Notification that writes its text into the log of the member that gets it: marks in a test or a shift.
 pub const LOG: &str = "log";
+
+/// Returns how many inferences a gateway has passed on, and how many requests it has in flight.
+pub const GATEWAY_LOAD: &str = "gateway.load";
 
 /// Makes the member that gets it a CA host.
 pub const CERTS_HOST: &str = "certs.host";
@@ -176,6 +181,11 @@ mod tests {
             assert!(!roles.is_empty(), "{method}");
             assert!(TABLE[..at].iter().all(|(above, _)| above != method), "{method}");
         }
+    }
+
+    #[test]
+    fn a_gateway_has_no_right_that_a_node_lacks() {
+        assert!(TABLE.iter().all(|(method, _)| !may(Gateway, method) || may(Node, method)));
     }
 
     #[test]

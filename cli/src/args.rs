@@ -58,8 +58,10 @@ enum Command {
     Jobs(commands::jobs::JobsArgs),
     /// Show whether the cluster is healthy
     Status(commands::status::StatusArgs),
-    /// List the members, including those that are down
+    /// List the members, including those that are down, or remove one
     Members(commands::members::MembersArgs),
+    /// Show why a request was slow, and who was rejected
+    Requests(commands::requests::RequestsArgs),
     /// Measure the round-trip time to members
     Ping(commands::ping::PingArgs),
     /// List the stations, trigger one, or watch its PLC's signals
@@ -219,6 +221,7 @@ impl Cli {
             Command::Certs(command) => command.run(),
             Command::Runtime(command) => command.run(),
             Command::Config(command) => command.run(),
+            Command::Requests(args) => args.run(),
             Command::Members(args) => args.run(),
             Command::Models(args) => args.run(),
             Command::Rollout(command) => command.run(),

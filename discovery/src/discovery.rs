@@ -41,6 +41,9 @@ const GREETINGS_MAX: usize = 64;
 /// Timeout for a graceful leave, which takes up to a second each for gossip and mDNS.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(2500);
 
+/// Long after each member of the previous run is listed, as alive or as down.
+const AWAITED_FOR: Duration = Duration::from_secs(60);
+
 /// The configuration of [`Discovery`].
 #[derive(Clone, Debug)]
 pub struct DiscoveryConfig {
@@ -103,6 +106,7 @@ impl Opened {
             own: own_rx,
             leave: leave_rx,
         };
+        let remembered = self.member_file.expected();
         let parts = driver::DriverParts {
             config: self.config,
             own,
@@ -115,7 +119,18 @@ impl Opened {
         };
         driver::spawn(parts, inputs, exit_guard).map_err(DiscoveryError::Thread)?;
         let started = Instant::now();
-        let handle = Handle { view, packets, greetings, down, own: own_tx, leave, exited, shared, started };
+        let handle = Handle {
+            view,
+            packets,
+            greetings,
+            down,
+            own: own_tx,
+            leave,
+            exited,
+            shared,
+            started,
+            remembered,
+        };
         Ok(Discovery(Arc::new(handle)))
     }
 }
@@ -135,6 +150,7 @@ struct Handle {
     exited: watch::Receiver<()>,
     shared: Arc<Shared>,
     started: Instant,
+    remembered: Vec<MemberState>,
 }
 
 impl Discovery {
@@ -155,6 +171,18 @@ impl Discovery {
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.0.view.clone()
+    }
+
+    /// Returns the addresses of other clusters' members on this network. Anybody can forge them.
+    #[must_use]
+    pub fn foreign_members(&self) -> Vec<SocketAddr> {
+        self.0.shared.foreign().values().copied().collect()
+    }
+
+    /// Returns the members of the previous run, with the names of their models, for as long as a view may lack them.
+    #[must_use]
+    pub fn awaited(&self) -> &[MemberState] {
+        if self.0.started.elapsed() < AWAITED_FOR { &self.0.remembered } else { &[] }
     }
 
     /// Queues a gossip packet from the authenticated peer `from`. Never blocks: if the packet is oversized, or the
@@ -255,6 +283,8 @@ impl Discovery {
 #[derive(Debug)]
 pub(crate) struct Shared {
     counters: Mutex<Counters>,
+    /// The members of other clusters that announce themselves by mDNS.
+    foreign: Mutex<BTreeMap<NodeId, SocketAddr>>,
     /// The number of queued packets per sender. Bounded by the queue's capacity.
     queued: Mutex<BTreeMap<NodeId, u32>>,
     dropped: AtomicU64,
@@ -267,12 +297,23 @@ impl Shared {
     fn new(epoch: u64) -> Self {
         let queued = Mutex::default();
         let [dropped, turns] = [AtomicU64::new(0), AtomicU64::new(0)];
-        Self { counters: Mutex::default(), queued, dropped, turns, epoch: AtomicU64::new(epoch) }
+        Self {
+            counters: Mutex::default(),
+            foreign: Mutex::default(),
+            queued,
+            dropped,
+            turns,
+            epoch: AtomicU64::new(epoch),
+        }
     }
 
     /// Locks the counters. Hold the guard only to copy them.
     pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn foreign(&self) -> MutexGuard<'_, BTreeMap<NodeId, SocketAddr>> {
+        self.foreign.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reserves a queue slot for a packet. Returns `false` if the sender is at its limit.

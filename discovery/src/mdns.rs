@@ -50,8 +50,8 @@ pub(crate) enum MdnsEvent {
     HintRemoved(NodeId),
     /// A record with our node id. `addresses` holds those that are not ours, which may belong to a duplicate.
     OwnRecord { addresses: Vec<SocketAddr> },
-    /// A record of another cluster or version.
-    Foreign,
+    /// A record of another cluster or version, with its member and that member's address if they are valid.
+    Foreign(Option<(NodeId, SocketAddr)>),
     /// A record that is malformed, inconsistent or without an on-link address.
     Invalid,
     /// The daemon closed the subscription, and it was reopened.
@@ -261,7 +261,11 @@ impl Mdns {
             protocol: service.get_property_val_str("v"),
         };
         match hint::classify(&record, self.cluster, self.own) {
-            HintKind::Foreign => MdnsEvent::Foreign,
+            HintKind::Foreign => {
+                let is_other = record.cluster.is_some_and(|cluster| cluster != self.cluster.short());
+                let node = hint::parse_node(record.fullname).filter(|_| is_other);
+                MdnsEvent::Foreign(node.zip(self.addresses_of(service).first().copied()))
+            }
             HintKind::Invalid => MdnsEvent::Invalid,
             HintKind::Own => {
                 let mut addresses = self.addresses_of(service);

@@ -9,6 +9,8 @@
 //! 0000…0000 10.0.0.9:7443 left           this member, when it last had a peer
 //! ```
 
+mod models;
+
 use std::{
     collections::BTreeMap,
     io,
@@ -26,6 +28,7 @@ use crate::{
     identity::{canonical, is_dialable},
     view::{ClusterView, Member},
 };
+use models::Models;
 
 /// The file's name in the state directory.
 const MEMBERS_FILE: &str = "members";
@@ -52,12 +55,16 @@ const FILE_BYTES_MAX: u64 = 384 * (MEMBERS_MAX as u64 + 1);
 /// Minimum interval between writes, to limit flash wear.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The interval if the members' models have changed, which is rare, and decides between 404 and 503 after a power cut.
+const MODELS_WRITE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// One member's line in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
     address: SocketAddr,
     /// The role and name, if the member is expected to return.
     expected: Option<(Role, String)>,
+    models: Models,
 }
 
 type Members = BTreeMap<NodeId, Entry>;
@@ -88,11 +95,14 @@ pub(crate) struct MemberFile {
 pub(crate) struct PendingWrite {
     directory: PathBuf,
     bytes: Vec<u8>,
+    /// `None` if they have not changed.
+    models: Option<BTreeMap<NodeId, Models>>,
 }
 
 impl PendingWrite {
     pub(crate) fn run(&self) -> io::Result<()> {
-        disk::write_whole(&self.directory.join(MEMBERS_FILE), &self.bytes, SECRET_MODE)
+        disk::write_whole(&self.directory.join(MEMBERS_FILE), &self.bytes, SECRET_MODE)?;
+        self.models.as_ref().map_or(Ok(()), |models| models::write(&self.directory, models))
     }
 }
 
@@ -104,10 +114,13 @@ impl MemberFile {
             None => Ok(Members::new()),
             Some(bytes) => parse(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into()),
         });
-        let written = read.unwrap_or_else(|error| {
+        let mut written = read.unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "the list of remembered members is damaged and ignored");
             Members::new()
         });
+        for (node, models) in models::read(directory) {
+            written.entry(node).and_modify(|entry| entry.models = models);
+        }
         Self {
             directory: directory.to_owned(),
             current: written.clone(),
@@ -131,11 +144,12 @@ impl MemberFile {
         self.addresses().map(move |(node, address)| (node, if address == own { former } else { address }))
     }
 
-    /// Returns the members that are expected to return, as states with only an id, role, address and name.
+    /// Returns the members that are expected to return, as states with only an id, role, address, name and models.
     pub(crate) fn expected(&self) -> Vec<MemberState> {
         let expected = self.current.iter().filter_map(|(node, entry)| {
             let (role, name) = entry.expected.clone()?;
-            Some(MemberState { name, ..MemberState::new(*node, role, entry.address) })
+            let models = entry.models.iter().cloned().map(models::outline).collect();
+            Some(MemberState { name, models, ..MemberState::new(*node, role, entry.address) })
         });
         expected.collect()
     }
@@ -146,7 +160,10 @@ impl MemberFile {
         // Without a peer, the former address is still needed. It is in no view, so it stays among the unseen.
         let has_peer = view.active().any(|member| member.node != view.own);
         if let Some(own) = view.members.get(&view.own).filter(|own| has_peer && is_dialable(own.address)) {
-            self.unseen.insert(OWN, Entry { address: canonical(own.address), expected: None });
+            self.unseen.insert(
+                OWN,
+                Entry { address: canonical(own.address), expected: None, models: Models::new() },
+            );
         }
         let others = view.members.values().filter(|member| member.node != view.own);
         let seen = others.map(|member| (member.node, self.entry_for(member)));
@@ -164,13 +181,25 @@ impl MemberFile {
             // The member's state has not arrived yet, so keep the stored role and name.
             (_, None) => self.current.get(&member.node).and_then(|entry| entry.expected.clone()),
         };
-        Entry { address: member.address, expected }
+        let models = match &member.state {
+            Some(state) => state.models.iter().map(|model| (model.name.clone(), model.version)).collect(),
+            None => self.current.get(&member.node).map(|entry| entry.models.clone()).unwrap_or_default(),
+        };
+        Entry { address: member.address, expected, models }
     }
 
     /// Returns when [`Self::begin_write`] is due.
     pub(crate) fn next_write(&self, now: Instant) -> Option<Instant> {
-        let next = self.last_write.map_or(now, |last| last + WRITE_INTERVAL);
-        (self.writing.is_none() && self.current != self.written).then_some(next)
+        let interval = || if self.has_new_models() { MODELS_WRITE_INTERVAL } else { WRITE_INTERVAL };
+        (self.writing.is_none() && self.current != self.written)
+            .then(|| self.last_write.map_or(now, |last| last + interval()))
+    }
+
+    fn has_new_models(&self) -> bool {
+        let is_written = |(node, entry): (_, &Entry)| {
+            self.written.get(node).map_or(entry.models.is_empty(), |old| old.models == entry.models)
+        };
+        !self.current.iter().all(is_written)
     }
 
     /// Returns a write if the file is outdated and none is in progress. `force` ignores [`WRITE_INTERVAL`]. Pass the
@@ -179,7 +208,10 @@ impl MemberFile {
         self.next_write(now).filter(|next| *next <= now || force)?;
         self.last_write = Some(now);
         self.writing = Some(self.current.clone());
-        Some(PendingWrite { directory: self.directory.clone(), bytes: encode(&self.current) })
+        let models = self
+            .has_new_models()
+            .then(|| self.current.iter().map(|(node, entry)| (*node, entry.models.clone())).collect());
+        Some(PendingWrite { directory: self.directory.clone(), bytes: encode(&self.current), models })
     }
 
     pub(crate) const fn is_writing(&self) -> bool {
@@ -205,7 +237,7 @@ fn sanitize_name(name: &str) -> String {
 }
 
 fn encode(members: &Members) -> Vec<u8> {
-    let lines = members.iter().map(|(node, Entry { address, expected })| match expected {
+    let lines = members.iter().map(|(node, Entry { address, expected, .. })| match expected {
         Some((role, name)) => format!("{node} {address} {role} {name}\n"),
         None => format!("{node} {address} {LEFT}\n"),
     });
@@ -226,7 +258,7 @@ fn parse(bytes: &[u8]) -> Option<Members> {
         let (address, rest) = if is_v1 { (rest, LEFT) } else { rest.split_once(' ')? };
         let expected = if rest == LEFT { None } else { Some(parse_expected(rest)?) };
         let address: SocketAddr = address.parse().ok()?;
-        let known = members.insert(node.parse().ok()?, Entry { address, expected });
+        let known = members.insert(node.parse().ok()?, Entry { address, expected, models: Models::new() });
         if known.is_some() || !is_dialable(address) || canonical(address) != address {
             return None;
         }
@@ -369,7 +401,10 @@ mod tests {
     #[test]
     fn a_list_of_the_release_before_names_places_to_dial_and_nobody_to_miss() {
         let read = parse(format!("{HEADER_V1}\n{} 10.0.0.2:7443\n", node(2)).as_bytes()).unwrap();
-        assert_eq!(read[&node(2)], Entry { address: "10.0.0.2:7443".parse().unwrap(), expected: None });
+        assert_eq!(
+            read[&node(2)],
+            Entry { address: "10.0.0.2:7443".parse().unwrap(), expected: None, models: Models::new() }
+        );
     }
 
     #[test]
@@ -414,7 +449,9 @@ mod tests {
         let address: SocketAddr = "[2001:db8:1111:2222:3333:4444:5555:6666]:65535".parse().unwrap();
         let ids = (0..MEMBERS_MAX).map(|n| NodeId::from_bytes((u128::MAX - n as u128).to_be_bytes()));
         let expected = Some((Role::Gateway, "\u{10ffff}".repeat(NAME_CHARACTERS_MAX)));
-        let all: Members = ids.map(|id| (id, Entry { address, expected: expected.clone() })).collect();
+        let all: Members = ids
+            .map(|id| (id, Entry { address, expected: expected.clone(), models: Models::new() }))
+            .collect();
         let bytes = encode(&all);
         assert!(u64::try_from(bytes.len()).unwrap() <= FILE_BYTES_MAX);
         assert_eq!(parse(&bytes), Some(all));

@@ -28,6 +28,10 @@ const TURNED_AWAY_MAX: usize = 64;
 /// How long such a one gets to read why.
 const TURNED_AWAY_FOR: Duration = Duration::from_secs(1);
 
+/// How long such a one from this machine has to begin a health check, and to finish it.
+const PROBE_BEGINS_WITHIN: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The pause after the system had no socket to give: long enough for some to be closed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -59,7 +63,7 @@ pub(crate) struct Listeners {
 /// `drain_max` has passed.
 pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool) {
     let mut connections = JoinSet::new();
-    let mut turned_away = JoinSet::new();
+    let (mut turned_away, mut probes) = (JoinSet::new(), JoinSet::new());
     let mut forget = tokio::time::interval_at(Instant::now() + FORGET_EVERY, FORGET_EVERY);
     let closing = CancellationToken::new();
     let mut left = Box::pin(leave(&shard, &listeners));
@@ -71,6 +75,7 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
             accepted = accept(listeners.grpc.as_ref()) => Event::Accepted(accepted, only_grpc),
             Some(ended) = connections.join_next() => Event::RequestOutcome(ended),
             Some(ended) = turned_away.join_next() => Event::RequestOutcome(ended),
+            Some(ended) = probes.join_next() => Event::RequestOutcome(ended),
             _ = forget.tick(), if forgets => Event::Forget,
             () = &mut left => Event::Leave,
         };
@@ -87,6 +92,15 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
                     } else {
                         connections.spawn(connection::serve(accepted));
                     }
+                }
+                // keepalived would take the address from a full gateway, and then from the next one.
+                Err(why) if peer.ip().to_canonical().is_loopback() && probes.len() < TURNED_AWAY_MAX => {
+                    let (shard, closing) = (Arc::clone(&shard), closing.clone());
+                    let (serves, place) = (Serves::Probes(why), shard.shared.capacity.connect_probe());
+                    probes.spawn(serve_probe(
+                        AcceptedConn { stream, peer, serves, shard, closing, place },
+                        why,
+                    ));
                 }
                 Err(why) if turned_away.len() < TURNED_AWAY_MAX => {
                     turned_away.spawn(async move { turn_away(stream, &too_many(why)).await });
@@ -144,6 +158,14 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
     match listener {
         Some(listener) => listener.accept().await,
         None => std::future::pending().await,
+    }
+}
+
+/// Serves a health check from this machine on a connection beyond the limit.
+async fn serve_probe(accepted: AcceptedConn, why: &'static str) {
+    match tokio::time::timeout(PROBE_BEGINS_WITHIN, accepted.stream.peek(&mut [0])).await {
+        Ok(_) => drop(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(connection::serve(accepted))).await),
+        Err(_) => turn_away(accepted.stream, &too_many(why)).await,
     }
 }
 

@@ -29,9 +29,9 @@ pub use lineside_gateway_core::{
         limit::EXCHANGE_INTERVAL,
     },
     cluster::{
-        Administration, Change, Check, Cluster, InferenceBackend, Invitation, JobBackend, LogControl,
-        Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions,
-        Telemetry, TrustReport, management,
+        Administration, Change, Check, Cluster, GatewayLoad, InferenceBackend, Invitation, JobBackend,
+        LogControl, Membership, MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions,
+        PushedModel, Sessions, Telemetry, TrustReport, management,
     },
     config::{
         GatewayConfig, KeysMode, ModelControl, Tls,
@@ -40,7 +40,7 @@ pub use lineside_gateway_core::{
     errors::status,
     gateway::shared::Shared,
     routing::report as upstream_report,
-    telemetry::{metrics::RequestCounts, observe},
+    telemetry::{access_log, metrics::RequestCounts, observe},
     time,
     transport::tls::{WebTls, WebTlsError},
     upstream, worker_pool,

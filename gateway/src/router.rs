@@ -1,5 +1,7 @@
 //! One HTTP request, from its headers to its response: checked, charged, routed, answered, counted.
 
+mod record;
+
 use std::{
     sync::{Arc, OnceLock},
     time::{Duration, UNIX_EPOCH},
@@ -24,11 +26,7 @@ use lineside_gateway_core::{
     inference::IgnoredFields,
     request_context::{RequestContext, RequestState},
     routing::register_upstreams,
-    telemetry::{
-        metrics,
-        recent::{RequestOutcome, RequestRecord},
-        trace::RequestSpan,
-    },
+    telemetry::{metrics, trace::RequestSpan},
     transport::{
         body::{self, InBody, OutBody},
         compression, explain,
@@ -43,7 +41,7 @@ use lineside_gateway_jobs::run::JobRun;
 use lineside_gateway_records as records;
 use lineside_gateway_rpc::{commissioning, dependents, manage, methods, services::Shard, socket, stations};
 use lineside_wire::{FaultCode, wall_clock};
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -59,6 +57,8 @@ struct Exchange<'a> {
     shard: &'a Arc<Shard>,
     source: Source<'a>,
     state: RequestState,
+    /// Set once the request is past the routes that are free for all, also if its key is then rejected.
+    caller: Option<Caller>,
     route: &'static str,
     /// Whether it has a model run: then it can be among the last requests that are shown.
     works: bool,
@@ -86,18 +86,6 @@ enum Source<'a> {
         caller: &'a Caller,
         timeout: Duration,
     },
-}
-
-impl Drop for Exchange<'_> {
-    fn drop(&mut self) {
-        if !self.finished {
-            self.shard.shared.metrics.count_http(
-                self.route,
-                metrics::CLIENT_GONE,
-                self.state.arrived.elapsed(),
-            );
-        }
-    }
 }
 
 /// Answers one request. Dropping the future cancels what it asked of the cluster.
@@ -148,7 +136,7 @@ async fn exchange(
     if !exchange.state.body_read && !exchange.state.broken {
         exchange.state.body_read = body::skim(&mut body).await;
     }
-    exchange.count(&outcome);
+    exchange.count(&outcome, head);
     exchange.finish(outcome, head)
 }
 
@@ -167,6 +155,7 @@ impl<'a> Exchange<'a> {
                 is_local_only: false,
                 ignored: IgnoredFields::default(),
             },
+            caller: None,
             route: NO_ROUTE,
             works: false,
             span: None,
@@ -226,14 +215,17 @@ impl<'a> Exchange<'a> {
             Source::Connection(_) if operation.is_public => {
                 (shared.auth.anybody(origin, &head.headers), None)
             }
-            Source::Connection(_) => (shared.auth.caller(origin, &head.headers)?, None),
+            Source::Connection(_) => {
+                let unknown = |_: &Rejection| self.caller = Some(shared.auth.anybody(origin, &head.headers));
+                (shared.auth.caller(origin, &head.headers).inspect_err(unknown)?, None)
+            }
         };
-        let caller = match head.uri.query() {
+        let caller = &*self.caller.insert(match head.uri.query() {
             Some(query) => caller.local_only(mark::in_query(query)),
             None => caller,
-        };
+        });
         let permitted = match operation.permission.filter(|_| !operation.checks_itself) {
-            Some(permission) => shared.auth.may(&caller, permission, route.model()),
+            Some(permission) => shared.auth.may(caller, permission, route.model()),
             None => Ok(()),
         };
         // Whoever only looks at a model, or may not run it, takes nothing from those who run it.
@@ -241,9 +233,9 @@ impl<'a> Exchange<'a> {
             route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
         let is_model_paid = model.is_some();
         if operation.is_charged() {
-            shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
+            shared.charge(&**cluster, caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
         } else {
-            shared.limits.report(&caller, &mut self.state.left);
+            shared.limits.report(caller, &mut self.state.left);
         }
         permitted?;
         if let Some(query) = head.uri.query().filter(|_| operation.runs_model()) {
@@ -257,7 +249,7 @@ impl<'a> Exchange<'a> {
             head,
             body,
             origin,
-            caller: &caller,
+            caller,
             job_timeout,
             is_model_paid,
         };
@@ -272,37 +264,6 @@ impl<'a> Exchange<'a> {
         })
     }
 
-    /// Counts an inference for its model, and adds it to the last requests.
-    fn count(&self, outcome: &Result<HttpResponse, Rejection>) {
-        // By JSON-RPC come calls, too, for which nobody works.
-        if !self.works || outcome.as_ref().is_ok_and(|answer| answer.node.is_none()) {
-            return;
-        }
-        let shared = &self.shard.shared;
-        if let Some(model) = self.state.model.get() {
-            let status = outcome.as_ref().map_or_else(|rejection| rejection.status, |answer| answer.status);
-            let exists = || self.shard.models_for(model).iter().any(|known| known.name.as_str() == model);
-            shared.metrics.responded(model, self.route, status.as_u16(), exists);
-        }
-        shared.log_request(outcome.is_ok(), self.span.as_ref(), || self.record(outcome));
-    }
-
-    /// What became of it, for those who look for it later.
-    fn record(&self, outcome: &Result<HttpResponse, Rejection>) -> RequestRecord {
-        let flight = outcome.as_ref().map_or_else(Rejection::flight, |answer| answer.flight.clone());
-        let ended =
-            outcome.as_ref().map_or_else(RequestOutcome::from, |answer| RequestOutcome::well(answer.status));
-        let id = self.state.id.to_str().unwrap_or_default().to_owned();
-        let model = self.state.model.get().cloned();
-        RequestRecord::new(
-            self.shard.shared.now_ms(),
-            (id, self.route, self.state.arrived),
-            model,
-            flight.as_ref(),
-            &ended,
-        )
-    }
-
     /// Writes the head of the answer, and counts it.
     fn finish(&mut self, outcome: Result<HttpResponse, Rejection>, head: &mut Parts) -> Response<OutBody> {
         let reused = std::mem::take(&mut head.headers);
@@ -313,7 +274,6 @@ impl<'a> Exchange<'a> {
             }
             Err(rejection) => (rejection.flight(), self.refused(rejection)),
         };
-        let status = response.status();
         let headers = response.headers_mut();
         if !self.state.left.is_empty() {
             self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
@@ -342,7 +302,6 @@ impl<'a> Exchange<'a> {
         if let Source::Connection(guard) = self.source {
             guard.end(closes);
         }
-        self.shard.shared.metrics.count_http(self.route, status.as_u16(), self.state.arrived.elapsed());
         response
     }
 
@@ -452,6 +411,12 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             );
             metrics::register_links(&mut others, &shard.cluster.links(), &members.members);
             metrics::register_bodies(&mut others, shard.shared.bodies.taken());
+            let lost_lines = ConstCounter::new(shard.shared.access_log.lost_lines());
+            others.register(
+                "lineside_http_access_log_lost_lines",
+                "Lines that the access log could not write",
+                lost_lines,
+            );
             if let Some(stations) = shard.services.stations() {
                 stations.register_metrics(&mut others);
             }

@@ -42,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 63] = files![
+const FILES: [(&str, &str, &[u8]); 64] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -56,6 +56,7 @@ const FILES: [(&str, &str, &[u8]); 63] = files![
     "health.js": SCRIPT,
     "chart.js": SCRIPT,
     "overview.js": SCRIPT,
+    "path.js": SCRIPT,
     "alarms.js": SCRIPT,
     "stations.js": SCRIPT,
     "station-panels.js": SCRIPT,

@@ -44,6 +44,9 @@ export const total = (numbers) => numbers.reduce((sum, n) => sum + n, 0);
 /** @param {import("./live.js").Row} row */
 export const isPresent = (row) => row.state === "alive" || row.state === "suspect";
 
+/** A member's name, with the start of its id where that is ambiguous. @param {import("./live.js").Row} row @param {import("./live.js").Row[]} rows */
+export const labelOf = ({ name, node }, rows) => (name && rows.filter((other) => other.name === name).length < 2 ? name : `${name} ${node.slice(0, 8)}`.trim());
+
 /** How a machine is: how bad, and which word says it. @param {import("./live.js").Row} row @returns {{level: Level, word: string}} */
 export function machineState(row) {
   const { state, member, ejected } = row;

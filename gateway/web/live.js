@@ -21,10 +21,15 @@
  *   keys?: {here: boolean, hosts?: {name: string, http?: string}[]}}} Caller
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
- *   kept?: boolean, verdict?: string, source?: string, reason?: string}} Request
+ *   kept?: boolean, verdict?: string, source?: string, reason?: string, kind: string, node_name?: string, limit?: string,
+ *   client?: {name?: string, id?: string, address?: string}, upload_us: number, link_us: number, transfer_us: number,
+ *   failed_attempts?: {node_name: string, outcome: string, duration_us: number}[]}} Request
+ * @typedef {{gateways: Record<string, {inferences: number, in_flight: number}>, links: {node: string, bytes_per_second?: number}[],
+ *   policy: string, rate_per_second: number, burst: number, bytes_per_second: number, model_rate_per_second: number,
+ *   in_flight_max: number}} Path
  * @typedef {{unit: string, limit: number, used: number}} Budget
  * @typedef {{name: string, protocol: string, state: string, latency_us?: number, results: Record<string, number>,
- *   budgets: Budget[], problem?: string, budget_problem?: string}} Upstream
+ *   in_flight: number, budgets: Budget[], problem?: string, budget_problem?: string}} Upstream
  * @typedef {{name: string, when: string[], responses: Record<string, number>, failures: number, comparisons: number,
  *   disagreements: number, problem?: string}} Target
  * @typedef {{model: string, requests: number, targets: Target[]}} Route
@@ -34,7 +39,7 @@
  *   members: Members | null, models: Model[],
  *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
  *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], redundancy: Losses[],
- *   caller: Caller | null}} News
+ *   caller: Caller | null, path?: Path}} News
  */
 
 /** An answer that says why there is none. */
@@ -74,7 +79,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], redundancy: [], caller: null };
+  return { at: 0, membersAt: 0, may: [], tasks: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], redundancy: [], caller: null, path: undefined };
 }
 
 /** How the connection is. */

@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { findings, isPresent, machineState } from "./health.js";
+import { findings, isPresent, labelOf, machineState } from "./health.js";
 import { call, changed, isLoggedIn, may, news, now } from "./live.js";
 import { command, confirmButton, confirmation, facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
@@ -30,7 +30,7 @@ export function view() {
     h(
       "div",
       { class: "title" },
-      h("h1", null, t.machineCount(present)),
+      h("h1", null, present < rows.length ? t.machinesRunning(present, rows.length) : t.machineCount(present)),
       isLoggedIn() && h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
     ),
     joining.isOpen && joinPanel(rows),
@@ -47,17 +47,18 @@ const isGone = (row) => row.state === "left" || row.state === "revoked";
 /** @param {import("./live.js").Row} row */
 function machine(row) {
   const { node, name, member } = row;
-  const { level, word } = machineState(row);
   const isHere = node === news.members?.answered_by;
   const only = { ...news, members: { cluster: "", answered_by: "", members: [row] }, models: [] };
   const found = findings(only, words, now()).filter((finding) => finding.at === name);
+  const own = machineState(row);
+  const { level, word } = own.level === "good" && found.length > 0 ? { level: "warn", word: "attention" } : own;
   return h(
     "li",
     { key: node, class: `machine ${level}` },
     h(
       "div",
       { class: "head" },
-      h("h2", null, shape(level), h("span", null, name || node.slice(0, 8))),
+      h("h2", null, shape(level), h("span", null, labelOf(row, news.members?.members ?? []))),
       h("span", { class: "word" }, /** @type {Record<string, any>} */ (t)[word]),
     ),
     ...found.map(({ what, why, command: mends }) => h("div", { class: "finding" }, h("p", null, h("strong", null, what), " ", why), mends && command(mends))),

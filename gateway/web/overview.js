@@ -7,6 +7,7 @@ import { byName, findings, isPresent, modelState, total } from "./health.js";
 import { call, changed, key, link, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { changeModel } from "./models.js";
+import { pathView } from "./path.js";
 import { getRecords, partsLink, tile, unreachable } from "./records.js";
 import { resource } from "./resource.js";
 import { pairLine } from "./standby.js";
@@ -90,6 +91,7 @@ export function view(isWall) {
     (isWall || large.length > 0) && h("div", { key: "large", class: "cards large", style: { "--columns": columns(large.length) } }, large.map((one, at) => card(one, at < withImages))),
     small.length > 0 && h("div", { key: "small", class: "cards" }, small.map((one) => card(one, false))),
     busy.length > shown.length && h("p", { class: "small" }, t.more(busy.length - shown.length)),
+    !isWall && !link.lost && (models.size > 0 || found.length > 0) && pathView(),
     idle.length > 0 && h("div", { key: "idle", class: "idle-row" }, h("h2", null, t.idle), h("ul", { "aria-label": t.idle }, idle.map(chip))),
     // A cluster that is busy with other work needs no such offer.
     news.members && !isWall && !hasStations() && busy.length === 0 && stationOffer(),

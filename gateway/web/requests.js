@@ -5,14 +5,14 @@ import { h } from "./dom.js";
 import { blobOf } from "./figure.js";
 import { ask, call, changed, link, may, news } from "./live.js";
 import { verdictTag } from "./records.js";
-import { table, trouble } from "./widgets.js";
+import { facts, table, trouble } from "./widgets.js";
 import { duration, exact, number as count, t } from "./words.js";
 
 /** When the lists are asked for again that did not come, in milliseconds. */
 const AGAIN = 5000;
 
-/** Requests of each list: as many as the gateway remembers. */
-const KEPT_MAX = 100;
+/** How often the lists are loaded whole, in milliseconds. The gateway decides which requests are worth keeping. */
+const WHOLE_EVERY = 10_000;
 
 /** Requests of a list at first: on a phone, each takes a fifth of the screen. */
 const SHOWN = 15;
@@ -25,6 +25,8 @@ let known = 0;
 /** Of which connection: another gateway may have answered it. */
 let opening = 0;
 let isAsked = false;
+/** When the lists were last loaded whole, or 0. */
+let wholeAt = 0;
 /** @type {{requests: import("./live.js").Request[], errors: import("./live.js").Request[]}} */
 let lists = { requests: [], errors: [] };
 /** @type {unknown} */
@@ -36,21 +38,25 @@ let opened = { key: "" };
 export function view() {
   // The lists hold still while a request is open.
   if (link.isOpen && !isAsked && !opened.key && (news.requests !== known || link.opened !== opening)) look();
-  const matches = (/** @type {import("./live.js").Request} */ request) => request.id.includes(wanted);
+  const matches = (/** @type {import("./live.js").Request} */ request) => [request.id, request.model, request.node_name, clientOf(request), failuresOf(request)].join(" ").includes(wanted);
   const errors = lists.errors.filter(matches);
   const requests = lists.requests.filter(matches);
+  const unusual = requests.filter(({ kind }) => kind !== "ok");
+  // An empty list says nothing while it cannot be loaded.
+  const isKnown = wholeAt > 0 && !problem && link.isOpen;
   return [
     h(
       "div",
       { class: "title" },
       h("h1", null, t.requests),
-      h("input", { type: "search", placeholder: t.findRequest, "aria-label": t.findRequest, value: wanted, oninput: find, spellcheck: "false" }),
+      h("input", { type: "search", size: 28, placeholder: t.findRequest, "aria-label": t.findRequest, value: wanted, oninput: find, spellcheck: "false" }),
     ),
     h("p", { class: "small", role: "status" }, opened.key ? t.requestsPaused : t.requestsWhy),
     trouble(problem),
-    wanted && errors.length + requests.length === 0 && h("p", { role: "status" }, t.notFound),
-    h("section", null, h("h2", null, t.lastErrors), errors.length > 0 ? list(t.lastErrors, errors) : !wanted && h("p", { class: "small" }, t.noErrors)),
-    h("section", null, h("h2", null, t.lastRequests), requests.length > 0 ? list(t.lastRequests, requests) : !wanted && h("p", { class: "small" }, t.noRequests)),
+    isKnown && wanted && errors.length + requests.length === 0 && h("p", { role: "status" }, t.notFound),
+    h("section", null, h("h2", null, t.lastErrors), errors.length > 0 ? list(t.lastErrors, errors) : isKnown && !wanted && h("p", { class: "small" }, t.noErrors)),
+    unusual.length > 0 && h("section", { key: "unusual" }, h("h2", null, t.slowOrRetried), list(t.slowOrRetried, unusual)),
+    h("section", null, h("h2", null, t.lastRequests), requests.length > 0 ? list(t.lastRequests, requests) : isKnown && !wanted && h("p", { class: "small" }, t.noRequests)),
   ];
 }
 
@@ -59,18 +65,19 @@ async function look() {
   if (link.opened !== opening) {
     opening = link.opened;
     lists = { requests: [], errors: [] };
+    wholeAt = 0;
   }
-  const latest = [...lists.requests.slice(0, 1), ...lists.errors.slice(0, 1)].map(({ number }) => number);
+  const isWhole = Math.abs(news.at - wholeAt) > WHOLE_EVERY;
+  const kept = isWhole ? { requests: [], errors: [] } : lists;
+  const latest = [...kept.requests.slice(0, 1), ...kept.errors.slice(0, 1)].map(({ number }) => number);
   known = news.requests;
   isAsked = true;
   try {
     const { requests, errors } = await call("requests.list", { after: Math.max(0, ...latest) });
     // One was opened meanwhile: these are asked for again when it is closed.
     if (opened.key) known = -1;
-    else lists = {
-      requests: [...requests, ...lists.requests].slice(0, KEPT_MAX),
-      errors: [...errors, ...lists.errors].slice(0, KEPT_MAX),
-    };
+    else lists = { requests: [...requests, ...kept.requests], errors: [...errors, ...kept.errors] };
+    if (isWhole) wholeAt = news.at;
     problem = undefined;
     isAsked = false;
   } catch (error) {
@@ -90,13 +97,19 @@ function find(event) {
 
 /** @typedef {import("./live.js").Request} Request */
 
+/** @param {Request} request */
+const clientOf = ({ client }) => client?.name ?? client?.address;
+
+/** @param {Request} request */
+const failuresOf = ({ failed_attempts = [] }) => failed_attempts.map(({ node_name, outcome }) => `${node_name}: ${outcome}`).join(", ");
+
 /** Equal errors are one group, at the place of the latest. @param {Request[]} requests */
 function grouped(requests) {
   /** @type {Map<string | number, Request[]>} */
   const groups = new Map();
   for (const request of requests) {
     const { number, status, model, route, code, message } = request;
-    const key = status < 400 ? number : JSON.stringify([model ?? route, status, code, message]);
+    const key = status < 400 ? number : JSON.stringify([model ?? route, status, code, message, clientOf(request), failuresOf(request)]);
     groups.set(key, [...(groups.get(key) ?? []), request]);
   }
   return [...groups];
@@ -111,7 +124,7 @@ function list(label, requests) {
     changed();
   };
   return [
-    table(label, [t.time, t.model, t.result, t.machine, t.tries, t.queue, t.ran, t.total], shown.map(([key, group]) => row(`${label} ${key}`, group))),
+    table(label, [t.time, t.client, t.model, t.result, t.machine, t.tries, t.queue, t.ran, t.total], shown.map(([key, group]) => row(`${label} ${key}`, group))),
     shown.length < groups.length && h("button", { class: "quiet", onclick: all }, t.showAll(groups.length)),
   ];
 }
@@ -119,16 +132,16 @@ function list(label, requests) {
 /** @param {string} key @param {Request[]} group The latest first. */
 function row(key, group) {
   const [request] = group;
-  const { at, model, route, node, attempts, queue_us, run_us, total_us, status, code, source, reason, verdict } = request;
-  const name = news.members?.members.find((one) => one.node === node)?.name;
+  const { at, model, route, node_name: name, attempts, queue_us, run_us, total_us, status, code, source, reason, verdict } = request;
   // UPSTREAM/MODEL ran on no machine of this cluster. A local target has both a source and a machine.
   const answeredBy = [source !== "edge" && source, !source?.includes("/") && name].filter(Boolean);
   const cells = [
     h("button", { class: "link", "aria-expanded": String(opened.key === key), onclick: () => open(key, request) }, exact(at)),
+    clientOf(request) ?? "–",
     model ?? route,
     status >= 400 ? [shape("fault"), " ", code ?? status, group.length > 1 && [" ", h("b", { class: "times" }, `×${count(group.length)}`)]] : verdict ? verdictTag(verdict) : t.succeeded,
     [answeredBy.join(" · ") || "–", reason && h("small", null, ` (${reason})`)],
-    attempts || "–",
+    [attempts || "–", request.failed_attempts && h("small", null, ` (${failuresOf(request)})`)],
     run_us > 0 ? duration(queue_us) : "–",
     run_us > 0 ? duration(run_us) : "–",
     duration(total_us),
@@ -163,11 +176,19 @@ async function open(key, request) {
 
 /** @param {Request[]} group */
 function more(group) {
-  const [{ id, message }] = group;
+  const [{ id, message, client, limit, failed_attempts = [], upload_us, link_us, transfer_us }] = group;
   const { picture, path, answer, error } = opened;
   return [
     h("p", null, h("code", null, id)),
     message && h("p", null, message),
+    failed_attempts.map(({ node_name, outcome, duration_us }) => h("p", null, shape("fault"), ` ${node_name}: ${outcome}, ${duration(duration_us)}`)),
+    facts(
+      client && [t.client, Object.values(client).join(", ")],
+      limit !== undefined && [t.rateLimit, limit],
+      upload_us > 0 && [t.upload, duration(upload_us)],
+      link_us > 0 && [t.linkWait, duration(link_us)],
+      transfer_us > 0 && [t.transfer, duration(transfer_us)],
+    ),
     group.length > 1 && h("p", { class: "small" }, t.timesSince(group.length, exact(group[group.length - 1].at))),
     picture && h("figure", null, h("img", { src: picture, alt: t.picture })),
     answer && h("pre", { tabindex: "0" }, JSON.stringify(answer, null, 1)),

@@ -14,6 +14,9 @@ const STATES = new Map([
   ["down", ["bad", t.down]],
 ]);
 
+/** @param {string} word @returns {[string, string]} */
+export const upstreamState = (word) => STATES.get(word) ?? ["idle", word];
+
 /** Whether this gateway has any upstream or route. */
 export const exist = () => news.upstreams.upstreams.length + news.upstreams.routes.length > 0;
 
@@ -39,7 +42,7 @@ const problems = (...messages) => messages.some(Boolean) && messages.map((messag
 function upstreamRow({ name, protocol, state: word, latency_us, results, budgets, problem, budget_problem }) {
   const cells = [
     [name, " ", h("small", null, protocol)],
-    state(...(STATES.get(word) ?? ["idle", word])),
+    state(...upstreamState(word)),
     latency_us === undefined ? "–" : duration(latency_us),
     number(total(results)),
     number(total(results) - (results.ok ?? 0) - (results.cancelled ?? 0)),

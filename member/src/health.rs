@@ -16,6 +16,7 @@
 mod links;
 mod machine;
 mod network;
+mod other_cluster;
 mod rejections;
 mod survey;
 mod upstreams;
@@ -38,7 +39,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::config::Config;
+use crate::{config::Config, lifecycle::bootstrap::unused_data_dir_flag};
 use links::SlowLinks;
 use network::Unreachable;
 use rejections::Rejections;
@@ -82,7 +83,8 @@ impl HealthMonitor {
             self.check_jobs(),
             self.check_upstreams(),
             self.check_quality(),
-            self.check_machine()
+            self.check_machine(),
+            self.check_other_clusters()
         );
         "the health monitor"
     }
@@ -148,6 +150,9 @@ impl HealthMonitor {
     async fn check_upstreams(&self) {
         while self.gateway.is_some() {
             sleep(UPSTREAMS_INTERVAL).await;
+            let lost =
+                self.gateway.as_ref().and_then(|gateway| gateway.shared.access_log.problem(Instant::now()));
+            self.warn(subject::ACCESS_LOG, lost.map(|why| format!("the access log loses lines: {why}")));
             for (about, problems) in upstreams::problems(&(self.upstreams)()) {
                 self.publish(about, problems);
             }
@@ -184,6 +189,39 @@ impl HealthMonitor {
             self.publish(subject::SECRETS, files.iter().map(machine::empty_file).collect());
             sleep(MACHINE_INTERVAL).await;
         }
+    }
+
+    async fn check_other_clusters(&self) {
+        let mut reported = None;
+        loop {
+            sleep(MODELS_INTERVAL).await;
+            let own = self.local.state();
+            // One that has joined, or has had peers, is in the right cluster.
+            let is_alone = own.authority
+                && self.cluster_state.is_complete()
+                && self.cluster_state.roster().rows().len() == 1
+                && self.discovery.awaited().is_empty();
+            let other = self.discovery.foreign_members().into_iter().min().filter(|_| is_alone);
+            if std::mem::replace(&mut reported, other) != other {
+                let advice = other.map(|address| {
+                    other_cluster::advice(&own, address, &unused_data_dir_flag(&self.settings.borrow()))
+                });
+                self.warn(
+                    subject::OTHER_CLUSTER,
+                    advice.inspect(|advice| tracing::warn!("{}: {advice}", own.name)),
+                );
+            }
+        }
+    }
+
+    fn warn(&self, about: &str, message: Option<String>) {
+        let warning = |message| Diagnostic {
+            severity: Severity::Warning,
+            about: about.to_owned(),
+            model: None,
+            message,
+        };
+        self.publish(about, Vec::from_iter(message.map(warning)));
     }
 
     fn publish(&self, about: &str, mut diagnostics: Vec<Diagnostic>) {

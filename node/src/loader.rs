@@ -544,7 +544,7 @@ fn tell_loaded(model: &Model, begun: Instant, retire: &[ModelVersion]) {
     let hash: String = engine.sha256.chars().take(HASH_CHARS).collect();
     let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
     for warning in &engine.warnings {
-        warn!(model = %name, %version, warning, "loaded, but");
+        warn!(model = %name, %version, warning, "a model was loaded with a warning");
     }
     info!(
         model = %name, %version, slots = model.sessions, provider = engine.provider, finding = engine.finding,

@@ -4,7 +4,7 @@ import contextlib
 import re
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,9 +27,10 @@ def steps_of(page: Path) -> list[Step]:
     return steps
 
 
-def settings_for(steps: list[Step]) -> dict[str, str]:
-    """The patient settings that the page's files do not set. A page that pulls a cable keeps the product's timeouts."""
+def settings_for(steps: Sequence[Step]) -> dict[str, str]:
+    """The patient settings that the page's files do not set. A page that loses a member keeps the product's timeouts."""
     detecting = any(isinstance(step, Directive) and step.name == "unplug" for step in steps)
+    detecting |= any(isinstance(step, Command) and step.text.startswith("kill -9") for step in steps)
     return patient_settings((step.text for step in steps if isinstance(step, File)), detecting=detecting)
 
 
@@ -46,7 +47,7 @@ class Reader:
             self.furnish(self.terminals[machine])
         return self.terminals[machine]
 
-    def follow(self, steps: list[Step]) -> None:
+    def follow(self, steps: Sequence[Step]) -> None:
         self.environment |= settings_for(steps)
         unsaved: list[File] = []
         for step in steps:

@@ -50,9 +50,15 @@ class Terminal:
             job, output = self.start(command, command.text.removesuffix(" &"))
             self.jobs.append(job)
             return output
-        if killed := re.fullmatch(r"kill((?: %\d)+)", command.text):
-            for number in re.findall(r"\d", killed[1]):
-                os.killpg(self.jobs[int(number) - 1].pid, signal.SIGTERM)
+        if killed := re.fullmatch(r"kill( -9)?((?: %\d)+)(; wait)?", command.text):
+            for number in re.findall(r"\d", killed[2]):
+                job = self.jobs[int(number) - 1]
+                if killed[3]:
+                    # `nsenter` would end before its child.
+                    os.kill(child_of(job), signal.SIGTERM)
+                    job.wait(STEP_TIMEOUT_S)
+                else:
+                    os.killpg(job.pid, signal.SIGKILL if killed[1] else signal.SIGTERM)
             return ""
         output, problem = "", None
 
@@ -119,8 +125,10 @@ class Terminal:
             if running.poll() is None:
                 os.kill(child_of(running), signal.SIGINT)
             assert running.wait(STEP_TIMEOUT_S) == 0, self.last_logs()
-        script = f"{match[1]}exec {command.text[match.end(1) :]}"
+        script = f"{match[1]}exec {command.text[match.end(1) :].removesuffix(' &')}"
         self.members[data], output = self.start(command, script, data / "run/address")
+        if command.text.endswith(" &"):
+            self.jobs.append(self.members[data])
         return output
 
     def last_logs(self) -> str:

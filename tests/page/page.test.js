@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 
 import { assertAccessible, assertFits, browser, go, open, shot, testOutsidePlant } from "./browser.js";
-import { Cluster, DETECTING, IS_FULL, OUT, PATIENCE_MS, ROOT, until } from "./cluster.js";
+import { Cluster, DETECTING, IS_FULL, IS_PLANT, OUT, PATIENCE_MS, ROOT, until } from "./cluster.js";
 
 const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
@@ -317,7 +317,7 @@ test("equal errors are one row, the lists hold still while one is open, and a lo
   await other.context().close();
   assert.equal(await errors.getByRole("row", { name: /none/ }).count(), 0);
   await page.getByRole("button", { expanded: true }).click();
-  await errors.getByRole("row", { name: /none.*×3/ }).waitFor();
+  await errors.getByRole("row", { name: IS_PLANT ? /none.*×3/ : /127\.0\.0\.1 none.*×3/ }).waitFor();
   for (let count = 0; count < 20; count++) await wrong(`none-${count}`);
   // The list of all requests has such a button too, and may get it first.
   await page.locator("section", { hasText: "Recent errors" }).getByRole("button", { name: /Show all/ }).click();
@@ -367,6 +367,10 @@ test("a killed machine is silent, then down, and works again when it is back", a
       return isOver;
     });
     await tab.getByRole("article", { name: "add" }).getByText("Requests per second").waitFor();
+    const node = (name) => tab.getByRole("list", { name: "Nodes" }).getByRole("listitem").filter({ hasText: name });
+    await tab.getByRole("region", { name: "Path of requests" }).getByText("least_load").waitFor();
+    await tab.getByRole("list", { name: "Gateways" }).getByText(/100\s%/).waitFor();
+    await node("weld").getByText(/in flight/).waitFor();
     await shot(tab, "overview");
     const began = Date.now();
     const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
@@ -375,7 +379,12 @@ test("a killed machine is silent, then down, and works again when it is back", a
     const silent = since();
     await tab.getByRole("heading", { name: /weld has been down/ }).waitFor();
     console.log(`weld: silent after ${silent}, down after ${since()}`);
+    await node("weld").getByText("down", { exact: true }).waitFor();
+    await node("press").getByText(/100\s%/).waitFor();
     await shot(tab, "down");
+    await go(tab, "machines");
+    await tab.getByRole("heading", { name: "1 of 2 machines running" }).waitFor();
+    await go(tab, "overview");
     isOver = true;
     await load;
     await pair.start("weld");

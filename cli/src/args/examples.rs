@@ -1,7 +1,7 @@
 //! The examples in the help of the main commands. `infer`, `run` and `jobs` have their own, with quotes and comments.
 
 /// Each is shown by the command that its words name, and by those above it.
-const EXAMPLES: [&str; 25] = [
+const EXAMPLES: [&str; 27] = [
     "up --models ./models",
     "node --models ./models --seed 10.0.0.5",
     "gateway --http 0.0.0.0:8080",
@@ -12,6 +12,8 @@ const EXAMPLES: [&str; 25] = [
     "models teach caps --good good/ --bad bad/",
     "models rollback weld",
     "status --json",
+    "members rm edge-2",
+    "requests --kind retried,failed --since 15m",
     "stations trigger press-1 --part 4711",
     "stations restore press-1",
     "stations watch press-1",

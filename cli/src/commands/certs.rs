@@ -12,7 +12,7 @@ pub(super) mod local_authority;
 mod lock;
 mod make;
 mod offline;
-mod revoke;
+pub(super) mod revoke;
 mod rotate;
 mod show;
 mod web;

@@ -89,8 +89,21 @@ fn check(args: CheckArgs) -> Outcome {
             output::note(format_args!("warning: {}: {}", missing.why(), missing.remedy()));
         }
     }
+    note_burst(&loaded, loaded.config.gateway.burst);
     output::note(format_args!("{what} is valid"));
     Ok(Exit::Ok)
+}
+
+/// Says which burst goes with a rate that `file` sets, since a short trial would find no limit at all.
+fn note_burst(file: &crate::config::LoadedConfig, burst_in_force: u32) {
+    let rate = file.config.gateway.client_rate();
+    let burst =
+        if file.origins.contains_key("gateway.burst") { file.config.gateway.burst } else { burst_in_force };
+    if rate > 0.0 {
+        output::note(format_args!(
+            "each client may send {burst} requests at once (gateway.burst), and then {rate} a second"
+        ));
+    }
 }
 
 fn show(args: ShowArgs) -> Outcome {

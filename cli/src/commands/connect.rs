@@ -179,10 +179,20 @@ fn load_identity(place: &Place, config: &Config) -> Result<Credentials, Failure>
         let is_pair = matches!(place, Place::Pair { .. });
         match error {
             error @ IdentityError::Incomplete(_) if !is_pair => unusable_identity(&what, &error),
+            IdentityError::Missing(directory) if directory == config.data_dir().join(IDENTITY_DIRECTORY) => Failure::new(
+                Exit::Failure,
+                format!("no member has been started with the data directory {}", config.data_dir().display()),
+                "it has no identity with which to call a cluster",
+                format!(
+                    "start one with `lineside up{}`, or pass the --data-dir of the member that runs; for a cluster \
+                     elsewhere, pass --identity DIR and --connect HOST",
+                    config.data_dir_flag()
+                ),
+            ),
             IdentityError::Missing(_) | IdentityError::File { .. } | IdentityError::Incomplete(_) => {
                 // Its own words are for a member, which would join here.
                 let why = match error {
-                    IdentityError::Missing(directory) => format!("{} holds none", directory.display()),
+                    IdentityError::Missing(directory) => format!("{} holds no identity", directory.display()),
                     error => error.to_string(),
                 };
                 Failure::new(

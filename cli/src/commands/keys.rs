@@ -137,7 +137,7 @@ impl ListedKey {
 
 impl CreateArgs {
     fn run(self) -> Outcome {
-        let format = self.format.output;
+        let (format, rate, burst) = (self.format.output, self.rate, self.burst);
         let (created, ca) = self.create()?;
         let printed = match format {
             Format::Json => output::json(&created),
@@ -147,6 +147,12 @@ impl CreateArgs {
             return Err(created.not_printed(&error, &ca));
         }
         output::note(created.told(seconds(ca.now), &gateway_url(&ca), &ca.config.data_dir_flag()));
+        if let Some(rate) = rate {
+            output::note(format_args!(
+                "It may send {} requests at once (--burst), and then {rate} a second.",
+                burst.unwrap_or(rate)
+            ));
+        }
         ca.warn_of_passphrase();
         Ok(ca.confirm("no gateway knows the key"))
     }

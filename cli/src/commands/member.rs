@@ -44,7 +44,7 @@ struct MemberArgs {
     /// Do not discover members by mDNS
     #[arg(long)]
     no_mdns: bool,
-    /// Join a cluster with a token from `lineside token create`; ignored once this machine is a member
+    /// Join a cluster with the token or the whole line from `lineside token create`; ignored once this machine is a member
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
     /// Like --join, with the token in a file, such as a container's secret; implies --no-init
@@ -252,17 +252,16 @@ fn greeter(config: Config) -> OnStarted {
 
 /// Reads a token. What it was given is not repeated: it may be all of a good one but a letter.
 pub(super) fn token(text: &str) -> Result<Token, Failure> {
+    // It may be the whole command that `lineside token create` printed.
+    let after_flag = text.split_whitespace().skip_while(|word| *word != "--join").nth(1);
     // What helps is part of each reason.
-    text.trim().parse().or_fail(Exit::Usage, "the token cannot be used", "")
+    after_flag.unwrap_or(text.trim()).parse().or_fail(Exit::Usage, "the token cannot be used", "")
 }
 
-/// Reads the token of `--join-file`, which may hold the whole command that `lineside token create` printed.
+/// Reads the token of `--join-file`.
 fn token_in(file: &Path) -> Result<Option<Token>, Failure> {
     match secret::read(file) {
-        Ok(text) => {
-            let after_flag = text.split_whitespace().skip_while(|word| *word != "--join").nth(1);
-            token(after_flag.unwrap_or(&text)).map(Some)
-        }
+        Ok(text) => token(&text).map(Some),
         // A used token is deleted, and its member still has to restart. One without an identity fails later.
         Err(SecretError::Missing) => {
             output::note(format_args!("note: {} does not exist: starting without a token", file.display()));

@@ -1,12 +1,14 @@
 //! `lineside members`: who is there, and how they do.
 
+mod remove;
+
 use std::{
     io::{self, IsTerminal as _},
     time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
@@ -26,7 +28,10 @@ const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[2J";
 
 /// `lineside members`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct MembersArgs {
+    #[command(subcommand)]
+    command: Option<MembersCommand>,
     #[command(flatten)]
     _list: ListWord,
     #[command(flatten)]
@@ -38,9 +43,19 @@ pub(crate) struct MembersArgs {
     format: FormatArgs,
 }
 
+#[derive(Debug, Subcommand)]
+enum MembersCommand {
+    /// Revoke a machine that is gone for good; run it on a CA host
+    #[command(alias = "remove")]
+    Rm(remove::RemoveArgs),
+}
+
 impl MembersArgs {
     /// Lists the members.
     pub(crate) fn run(self) -> Outcome {
+        if let Some(MembersCommand::Rm(args)) = self.command {
+            return args.run();
+        }
         let Self { connect, watch, format: FormatArgs { output }, .. } = self;
         connect.run(async move |client| {
             output::note_if_unoptimised();

@@ -23,6 +23,7 @@ mod passphrase;
 pub(crate) mod ping;
 pub(crate) mod records;
 mod redundancy;
+pub(crate) mod requests;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod runtime;

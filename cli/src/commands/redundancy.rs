@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
 use lineside_diagnosis::redundancy::{Holdings, Loss, LossKind, MachineLosses, losses};
-use lineside_wire::{Empty, MemberRow, NodeId, wall_clock};
+use lineside_wire::{Empty, MemberRow, ModelState, NodeId, wall_clock};
 use tokio::time::timeout;
 
 use super::connect::{connect, identity_here, running_here, runtime};
@@ -53,7 +53,10 @@ pub(super) fn warn_of_revocation(config: &Config, node: NodeId) {
         let client = connect(&identity, &[member.members.to_string()]).await.ok()?;
         let roster = client.roster();
         let machine = match roster.rows().iter().find(|row| row.node == node) {
-            Some(row) => Some(without(&client, roster.rows(), row).await),
+            Some(row) if row.state.parse().is_ok_and(Standing::is_present) => {
+                Some(without(&client, roster.rows(), row).await)
+            }
+            Some(row) => Some(without_absent(config, roster.rows(), row)),
             None => None,
         };
         client.close().await;
@@ -62,6 +65,34 @@ pub(super) fn warn_of_revocation(config: &Config, node: NodeId) {
     if let Ok(Some(machine)) = runtime.block_on(async { timeout(2 * TIMEOUT, Box::pin(ask)).await }) {
         warn(&format!("without {}", machine.name), machine.losses.iter());
     }
+}
+
+/// Returns what a member had that is away, and so cannot be asked.
+fn without_absent(config: &Config, rows: &[MemberRow], row: &MemberRow) -> MachineLosses {
+    let mut last = MemberRow { state: Standing::Alive.as_str().to_owned(), ..row.clone() };
+    if let Some(member) = &mut last.member {
+        member.draining = false;
+        member.models.iter_mut().for_each(|model| model.state = ModelState::Ready);
+    }
+    // A replacement with its name has its stations.
+    let is_replaced = rows
+        .iter()
+        .any(|other| other.name == row.name && other.state.parse().is_ok_and(Standing::is_present));
+    let stations = config.stations.iter().filter(|station| station.member == row.name && !is_replaced);
+    let holdings =
+        Holdings { stations: stations.map(|station| station.name.clone()).collect(), ..Holdings::default() };
+    let mut machine = losses(rows, &last, Some(&holdings), 0);
+    // Of a member that is only remembered, it is not known whether it had a gateway.
+    if row.member.as_ref().is_none_or(|member| member.gateway || member.software.is_empty()) {
+        let what = "any records and unreplicated jobs that it kept, until its backup is restored".to_owned();
+        machine.losses.push(Loss {
+            kind: LossKind::Unknown,
+            name: String::new(),
+            what,
+            remedy: String::new(),
+        });
+    }
+    machine
 }
 
 fn warn<'a>(when: &str, losses: impl Iterator<Item = &'a Loss>) {

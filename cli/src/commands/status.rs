@@ -15,6 +15,7 @@ use lineside_client::{Roster, Standing};
 use lineside_diagnosis::{
     ClusterDiagnostic, IntendedReasons,
     redundancy::{MachineLosses, losses},
+    subject,
 };
 use lineside_wire::{ClusterStatus, ExecutionInfo, MemberRow, MembersResult, ModelState, wall_clock};
 use serde::Serialize;
@@ -29,6 +30,10 @@ use crate::{
     exit::{Exit, Outcome},
     output::{self, Format, FormatArgs},
 };
+
+/// The subjects of warnings that are labelled as such. The others are notes.
+const URGENT: [&str; 4] =
+    [subject::CA_HOST, subject::OTHER_CLUSTER, subject::ACCESS_LOG, lineside_wire::problem::COPIES];
 
 /// The reasons for which a version does not serve on purpose.
 const INTENDED: IntendedReasons = IntendedReasons {
@@ -189,7 +194,11 @@ impl Status {
         let backups: Vec<_> = self.backups.iter().map(age).collect();
         let problems = self.problems.iter().map(|problem| ("problem", problem));
         let lines = backups.iter().map(|backup| ("backup", backup)).chain(problems);
-        for (kind, line) in lines.chain(self.notes.iter().map(|note| ("note", note))) {
+        let is_urgent = |note: &String| {
+            self.diagnostics.iter().any(|one| one.message == *note && URGENT.contains(&&*one.about))
+        };
+        let notes = self.notes.iter().map(|note| (if is_urgent(note) { "warning" } else { "note" }, note));
+        for (kind, line) in lines.chain(notes) {
             // Names and reasons come from other machines.
             let line = line.replace(|c: char| c.is_control(), "?");
             writeln!(text, "{kind:<7}  {line}").expect("writing to memory does not fail");

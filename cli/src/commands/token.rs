@@ -40,7 +40,7 @@ pub(crate) enum TokenCommand {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// The machine's role: node, gateway or client
+    /// The machine's role: node (for `up`, `node` and `gateway`), gateway or client
     #[arg(long, default_value = "node", value_parser = role_that_joins)]
     role: Role,
     /// The machine's name [default: the machine chooses]

@@ -124,8 +124,8 @@ impl Shift {
             return format!("the standby on {STANDBY} never took the station over");
         }
         format!(
-            "the standby on {STANDBY} took the station over from {VICTIM}: trays rejected meanwhile {rejected}, \
-             records lost {unwritten}"
+            "the standby on {STANDBY} took the station over from {VICTIM}; meanwhile the PLC rejected {rejected} of the \
+             trays for lack of a verdict, and {unwritten} lost a record"
         )
     }
 
@@ -299,7 +299,9 @@ mod tests {
         let shift = shift(OPEN - 1, |_, records| records.clear());
         assert!(shift.is_clean(), "{shift}");
         assert_eq!((shift.ok + shift.nok, shift.recorded), (15, 14));
-        assert!(shift.to_string().contains("from weld: trays rejected meanwhile 1, records lost 1"));
+        assert!(
+            shift.to_string().contains("rejected 1 of the trays for lack of a verdict, and 1 lost a record")
+        );
         assert!(!Shift { switches: 0, ..shift }.is_clean());
     }
 

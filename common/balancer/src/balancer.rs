@@ -556,6 +556,16 @@ impl Balancer {
         self.models.response_bytes(model)
     }
 
+    /// Returns a candidate's name.
+    #[must_use]
+    pub fn name_of(&self, node: NodeId) -> Option<String> {
+        self.entries
+            .load()
+            .iter()
+            .find(|entry| entry.candidate.node == node)
+            .map(|entry| entry.candidate.name.to_string())
+    }
+
     /// Returns the statistics of each candidate.
     #[must_use]
     pub fn statistics(&self, now: Instant) -> BTreeMap<NodeId, PeerStatistics> {

@@ -69,6 +69,7 @@
 //! member list.
 
 mod alarm;
+mod attempt_record;
 mod balancer;
 mod budget;
 mod call;
@@ -87,6 +88,7 @@ mod transit;
 mod transport;
 
 pub use alarm::Alarm;
+pub use attempt_record::FailedAttempt;
 pub use balancer::{
     Balancer, Balancing, EjectionReason, Lease, NoLease, Outcome, Panic, PeerStatistics, Policy,
 };

@@ -63,6 +63,8 @@ pub struct TextStream {
     pub node: NodeId,
     /// The number of attempts that it took to get the first token.
     pub attempts: u8,
+    /// Those of them that failed.
+    pub failures: Vec<crate::attempt_record::FailedAttempt>,
     items: BoxStream<'static, Result<(NodeId, GeneratedItem), CallError>>,
 }
 
@@ -73,7 +75,7 @@ impl TextStream {
         attempts: u8,
         items: impl Stream<Item = Result<(NodeId, GeneratedItem), CallError>> + Send + 'static,
     ) -> Self {
-        Self { node, attempts, items: items.boxed() }
+        Self { node, attempts, failures: Vec::new(), items: items.boxed() }
     }
 
     /// Returns the next item, or `None` after the last. The last item has [`GeneratedItem::end`] set.

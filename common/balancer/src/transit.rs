@@ -3,12 +3,15 @@
 use std::{
     sync::{
         Mutex,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use crate::head_start::HeadStart;
+use crate::{
+    attempt_record::{FAILURES_MAX, FailedAttempt},
+    head_start::HeadStart,
+};
 
 /// Names a call's caller to the pool, and receives the call's times on the network.
 #[derive(Debug, Default)]
@@ -19,6 +22,9 @@ pub struct Transit {
     pub(crate) delay_us: AtomicU64,
     pub(crate) streamed_bytes: AtomicU32,
     head_start: Mutex<Option<Box<HeadStart>>>,
+    failures: Mutex<Vec<FailedAttempt>>,
+    /// Spares the usual request that lock.
+    has_failures: AtomicBool,
 }
 
 impl Transit {
@@ -33,7 +39,24 @@ impl Transit {
             delay_us: AtomicU64::new(0),
             streamed_bytes: AtomicU32::new(0),
             head_start: Mutex::new(None),
+            failures: Mutex::new(Vec::new()),
+            has_failures: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn add_failure(&self, failure: FailedAttempt) {
+        if let Some(mut failures) = self.failures.lock().ok().filter(|failures| failures.len() < FAILURES_MAX)
+        {
+            failures.push(failure);
+            self.has_failures.store(true, Relaxed);
+        }
+    }
+
+    /// Returns the request's failed attempts, if it has any.
+    #[inline]
+    #[must_use]
+    pub fn failures(&self) -> Option<Vec<FailedAttempt>> {
+        self.has_failures.load(Relaxed).then(|| Some(self.failures.lock().ok()?.clone()))?
     }
 
     /// Gives the request's first attempt a head start.

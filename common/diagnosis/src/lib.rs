@@ -36,6 +36,12 @@ pub mod subject {
     pub const LINKS: &str = "links";
     /// keepalived does not check a gateway, so the virtual IP cannot move there.
     pub const VIRTUAL_IP: &str = "virtual_ip";
+    /// A member that is alone sees another cluster.
+    pub const OTHER_CLUSTER: &str = "other_cluster";
+    /// No CA host is running.
+    pub const CA_HOST: &str = "ca_host";
+    /// The access log loses lines.
+    pub const ACCESS_LOG: &str = "access_log";
     /// A certificate was not renewed.
     pub const CERTIFICATE: &str = "certificate";
     /// A member uses an old trust list.
@@ -167,6 +173,7 @@ pub fn diagnose(
     let rows = list.members.as_slice();
     let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row, list.answered_by)).collect();
     found.extend(trust::problems(rows, now));
+    found.extend(trust::no_ca_host(rows));
     found.extend(member_reports(rows));
     found.extend(trust::clock_skew(rows, list.answered_by));
     found.extend(all_models.iter().filter_map(|model| models::unserved(model, intended)));

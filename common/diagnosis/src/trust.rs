@@ -27,6 +27,22 @@ pub(super) fn problems(rows: &[MemberRow], now: u64) -> Vec<ClusterDiagnostic> {
     found
 }
 
+/// Reports that no CA host is running, once every running member has described its certificate.
+pub(super) fn no_ca_host(rows: &[MemberRow]) -> Option<ClusterDiagnostic> {
+    let mut present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present)).peekable();
+    present.peek()?;
+    let lacks_ca = |member: &MemberState| member.certificate_expires != 0 && !member.authority;
+    present.all(|row| row.member.as_ref().is_some_and(lacks_ca)).then(|| {
+        let was_host = |row: &&MemberRow| row.state != Standing::Revoked.as_str() && row.member.as_ref().is_some_and(|member| member.authority);
+        let host = rows.iter().find(was_host).map_or_else(|| "one".to_owned(), |row| label(rows, row));
+        let message = format!(
+            "no CA host is running, so certificates are not renewed, and no machine, key or setting can be added or \
+             revoked. Start {host}, or restore its backup (docs/operations/machine-loss.md)"
+        );
+        ClusterDiagnostic::warning(subject::CA_HOST, message)
+    })
+}
+
 /// Reports certificates whose renewal is overdue.
 ///
 /// The baseline is the longest remaining validity in the cluster. Without a CA host, all certificates age together, so

@@ -13,6 +13,7 @@
 //!
 //! Beyond how [text] is written, this crate knows nothing of what is in the files. For Unix only.
 
+pub mod cgroup;
 pub mod cut;
 mod owner;
 mod private;

@@ -203,7 +203,7 @@ impl Peer {
                     connection.closed().await
                 }
                 refusal = this.until_untrusted(trust_watch) => {
-                    info!(peer = %this.identity.node, remote = %this.remote, %refusal, "connection closed");
+                    info!(peer = %this.identity.node, name = this.identity.name, remote = %this.remote, %refusal, "connection closed");
                     this.reject(refusal);
                     connection.closed().await
                 }
@@ -545,7 +545,7 @@ async fn serve_incoming(
             },
             Some(result) = tasks.join_next() => if let Err(Ok(panic)) = result.map_err(JoinError::try_into_panic) {
                 let panic = panics::message(&*panic);
-                error!(peer = %peer.node, panic, "a task of this connection panicked; the connection is closed");
+                error!(peer = %peer.node, name = peer.name, panic, "a task of this connection panicked; the connection is closed");
                 connection.close(VarInt::from(CloseCode::ProtocolError), b"internal error");
             },
         }

@@ -151,9 +151,18 @@ impl Driver {
                     }
                 }
             }
-            MdnsEvent::HintRemoved(node) => self.schedule.remove_hint(node),
+            MdnsEvent::HintRemoved(node) => {
+                self.schedule.remove_hint(node);
+                self.shared.foreign().remove(&node);
+            }
             MdnsEvent::OwnRecord { addresses } => self.schedule.check_duplicates(&addresses, now),
-            MdnsEvent::Foreign => {
+            MdnsEvent::Foreign(member) => {
+                let mut foreign = self.shared.foreign();
+                if foreign.len() < MEMBERS_MAX {
+                    foreign.extend(member);
+                }
+                // Multicast works, so that warning would mislead.
+                self.warn_no_peers_at = None;
                 self.counters.mdns_foreign += 1;
                 let times = self.counters.mdns_foreign;
                 // Another cluster on the same network is normal, and repeats its records indefinitely.
@@ -184,19 +193,19 @@ impl Driver {
         let after = self.gossip.counters();
         if let Some(times) = count_to_log(before.src_mismatch, after.src_mismatch) {
             tracing::warn!(
-                %from, times,
+                %from, name = self.name_of(from), times,
                 "gossip packets in another member's name were dropped: the sender is faulty or compromised"
             );
         }
         if let Some(times) = count_to_log(before.foreign_cluster, after.foreign_cluster) {
             tracing::warn!(
-                %from, times,
+                %from, name = self.name_of(from), times,
                 "gossip packets of another cluster were dropped; see `lineside certs show` there"
             );
         }
         if let Some(times) = count_to_log(before.over_limit, after.over_limit) {
             tracing::warn!(
-                %from, times, max = MEMBERS_MAX,
+                %from, name = self.name_of(from), times, max = MEMBERS_MAX,
                 "the cluster is full: ignoring additional members (down members count for 24 hours)"
             );
         }
@@ -225,7 +234,7 @@ impl Driver {
                     self.view.send_replace(view);
                 }
                 Output::MemberGone(node) => {
-                    tracing::info!(%node, "a member left or is down");
+                    tracing::info!(%node, name = self.name_of(node), "a member left or is down");
                     if let Some(mdns) = &self.mdns {
                         mdns.verify(node);
                     }
@@ -253,6 +262,10 @@ impl Driver {
         }
     }
 
+    fn name_of(&self, node: NodeId) -> Option<String> {
+        Some(self.view.borrow().members.get(&node)?.state.as_ref()?.name.clone())
+    }
+
     fn log_duplicate(&self, node: NodeId, known: SocketAddr, other: SocketAddr) {
         if node == self.own {
             tracing::error!(
@@ -263,7 +276,7 @@ impl Driver {
             );
         } else {
             tracing::error!(
-                %node, %known, %other,
+                %node, name = self.name_of(node), %known, %other,
                 "two machines have the same identity: one of the two disks is a copy. On the copy, stop \
                  Lineside, remove the folder `identity` from the data directory, and join it again with a \
                  token"

@@ -47,7 +47,7 @@ impl Gossip {
         };
         let mut members: Vec<_> = members.map(outline).collect();
         let mut until = now;
-        // The member file has no models, so its entries go last.
+        // The member file is older, so its entries go last.
         if let Some(expected) = self.expected.take() {
             until = expected.until;
             members.extend(expected.members);

@@ -20,7 +20,7 @@ use lineside_wire::{
     StatisticsResult, image_check::Measures, method,
 };
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
 use crate::errors::Rejection;
@@ -249,11 +249,27 @@ pub trait Telemetry {
         None
     }
 
+    /// The loads of those other gateways that respond until the deadline.
+    fn gateway_loads(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayLoad)>> {
+        let _ = deadline;
+        Box::pin(async { Vec::new() })
+    }
+
     /// What models did lately for the callers of all other gateways, as far as these answer until the deadline.
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         let _ = deadline;
         Box::pin(async { ActivityResult::default() })
     }
+}
+
+/// The result of `gateway.load`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GatewayLoad {
+    /// The inferences that it has sent to nodes since its start.
+    pub inferences: u64,
+    /// Its requests in progress.
+    pub in_flight: i64,
 }
 
 /// Carries out an operator's commands.

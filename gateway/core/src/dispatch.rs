@@ -21,7 +21,10 @@ use crate::{
     admission::limit::RateLimited,
     cluster::{Cluster, deadline::GRACE, known_so_far, timeouts::Timeouts},
     errors::{Rejection, call_fault, has_run, spread},
-    flight::Flight,
+    flight::{
+        Flight,
+        attempts::{FailedAttempts, NodeNames},
+    },
     telemetry::trace::Tracer,
     transport::body::{MemoryBudget, Reservation},
 };
@@ -34,6 +37,7 @@ pub struct Dispatcher {
     pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) tracer: Arc<Tracer>,
     pub(crate) timeouts: Arc<Timeouts>,
+    pub(crate) names: Arc<NodeNames>,
 }
 
 /// Why an inference has no response.
@@ -44,6 +48,7 @@ pub struct InferenceError {
     pub(crate) limit: Option<&'static str>,
     /// The last node and the number of attempts, if the cluster was called.
     pub(crate) call: Option<(Option<NodeId>, u8)>,
+    pub(crate) failed_attempts: FailedAttempts,
     /// Whether the failure shows that the cluster has the model. A name that it does not have never becomes a label.
     pub(crate) is_known: bool,
     /// Whether the model answered, and the gateway had no memory for the response. No target can help then.
@@ -73,13 +78,20 @@ impl InferenceError {
 
     /// Returns the attempts, or `None` if the gateway rejected the request itself.
     pub fn flight(&self) -> Option<Flight> {
-        self.call.map(|(node, attempts)| Flight::failed(node, attempts))
+        self.call.map(|(node, attempts)| Flight::failed(node, attempts).after(self.failed_attempts.clone()))
     }
 }
 
 impl From<Fault> for InferenceError {
     fn from(fault: Fault) -> Self {
-        Self { fault, limit: None, call: None, is_known: false, is_out_of_memory: false }
+        Self {
+            fault,
+            limit: None,
+            call: None,
+            failed_attempts: None,
+            is_known: false,
+            is_out_of_memory: false,
+        }
     }
 }
 
@@ -90,11 +102,12 @@ impl From<RateLimited> for InferenceError {
 }
 
 impl From<InferenceError> for Rejection {
-    fn from(InferenceError { fault, limit, call, .. }: InferenceError) -> Self {
+    fn from(InferenceError { fault, limit, call, failed_attempts, .. }: InferenceError) -> Self {
         let (node, attempts) = call.unwrap_or_default();
         let mut rejection = Self::from(fault);
         (rejection.limit, rejection.node, rejection.attempts) =
             (limit, node, (attempts > 0).then_some(attempts));
+        rejection.failed_attempts = failed_attempts;
         rejection
     }
 }
@@ -187,8 +200,9 @@ pub(crate) fn note_timeouts(
 }
 
 /// Returns the fault that a client gets for a failed call.
-pub(crate) fn failure(Dispatcher { cluster, .. }: &Dispatcher, error: &CallError) -> Fault {
+pub(crate) fn failure(Dispatcher { cluster, names, .. }: &Dispatcher, error: &CallError) -> Fault {
     let mut fault = known_so_far(&**cluster, call_fault(error, || cluster.models()));
+    fault.message = names.in_message(&fault.message);
     // Clients that were rejected together do not come back together.
     fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
     fault

@@ -9,7 +9,7 @@ use lineside_wire::{Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, im
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::flight::Flight;
+use crate::flight::{Flight, attempts::FailedAttempts};
 
 /// How messages about models that nobody has begin: clients written for Triton look for it.
 const UNKNOWN_MODEL: &str = "Request for unknown model";
@@ -150,7 +150,7 @@ pub fn excerpt(text: &str) -> String {
 pub struct Rejection {
     pub status: StatusCode,
     name: &'static str,
-    message: String,
+    message: Box<str>,
     executed: Executed,
     retryable: bool,
     pub retry_after: Option<Duration>,
@@ -158,6 +158,7 @@ pub struct Rejection {
     pub node: Option<NodeId>,
     /// Tries made.
     pub attempts: Option<u8>,
+    pub(crate) failed_attempts: FailedAttempts,
     /// The methods that the path does take.
     pub allow: Option<String>,
     /// The limit that was met, for the body.
@@ -221,12 +222,13 @@ impl Rejection {
         Self {
             status,
             name,
-            message: message.into(),
+            message: message.into().into(),
             executed: Executed::No,
             retryable: false,
             retry_after: None,
             node: None,
             attempts: None,
+            failed_attempts: None,
             allow: None,
             limit: None,
             prompt_field: None,
@@ -256,7 +258,9 @@ impl Rejection {
 
     /// What is known of the tries, if there was one.
     pub fn flight(&self) -> Option<Flight> {
-        self.attempts.map(|attempts| Flight::failed(self.node, attempts))
+        let attempts =
+            self.attempts.or_else(|| self.failed_attempts.as_ref().map(|failed| failed.len() as u8))?;
+        Some(Flight::failed(self.node, attempts).after(self.failed_attempts.clone()))
     }
 
     /// The body as JSON.
@@ -304,12 +308,13 @@ impl From<Fault> for Rejection {
             } else {
                 fault.code.name()
             },
-            message: fault.message,
+            message: fault.message.into(),
             executed: fault.executed,
             retryable: fault.retryable,
             retry_after: fault.retry_after_ms.map(Duration::from_millis).or(unhinted),
             node: None,
             attempts: None,
+            failed_attempts: None,
             allow: None,
             limit: None,
             prompt_field: None,

@@ -1,5 +1,6 @@
 //! The flight record of a request: which node responded, after how many attempts, and how long each step took.
 
+pub mod attempts;
 pub mod source;
 
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use lineside_balancer::Transit;
 use lineside_wire::{NodeId, RunReport};
 use serde::Serialize;
 
+use attempts::FailedAttempts;
 use source::Source;
 
 /// One inference, from the gateway's side.
@@ -17,6 +19,8 @@ pub struct Flight {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     pub attempts: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_attempts: FailedAttempts,
     /// The wait for the link to the node.
     pub link_us: u64,
     /// The time of the request and the response between gateway and node.
@@ -40,6 +44,7 @@ impl From<&RunReport> for Flight {
         Self {
             node: Some(node),
             attempts,
+            failed_attempts: None,
             link_us: 0,
             transfer_us: 0,
             queue_us,
@@ -58,6 +63,7 @@ impl Flight {
         Self {
             node,
             attempts,
+            failed_attempts: None,
             link_us: 0,
             transfer_us: 0,
             queue_us: 0,
@@ -76,6 +82,10 @@ impl Flight {
             streamed_bytes: transit.streamed_bytes(),
             ..self
         }
+    }
+
+    pub(crate) fn after(self, failed_attempts: FailedAttempts) -> Self {
+        Self { failed_attempts, ..self }
     }
 
     pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {

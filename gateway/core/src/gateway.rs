@@ -42,6 +42,7 @@ impl Gateway {
             bodies: Arc::clone(&shared.bodies),
             tracer: Arc::clone(&shared.tracer),
             timeouts: Arc::clone(&shared.timeouts),
+            names: Arc::clone(&shared.names),
         };
         Self { cluster, shared, dispatcher, leaving, sockets: TaskTracker::new() }
     }

@@ -39,6 +39,7 @@ use crate::{
     cluster::deadline::shorter,
     dispatch::{InferenceError, Inferred, infer_on_cluster, note_timeouts},
     errors::{REQUEST_TIMEOUT, name_timeout, shown_name},
+    flight::Flight,
     gateway::{Gateway, shared::Shared},
     request_context::RequestState,
     routing::escalation::Escalation,
@@ -327,6 +328,11 @@ impl<'a> Inference<'a> {
                 Box::pin(self.call_routed(route, call, begun)).await.map(|answer| self.with_source(answer))
             }
         };
+        if let Some(failures) = self.transit.failures() {
+            let (Ok(Inferred { flight: Flight { failed_attempts, .. }, .. })
+            | Err(InferenceError { failed_attempts, .. })) = &mut outcome;
+            *failed_attempts = shared.names.attempts(&failures);
+        }
         let model = &call.params.model;
         match &mut outcome {
             Ok(Inferred { reply, .. }) => {

@@ -85,13 +85,17 @@ impl CallState {
         arrived: Instant,
     ) -> Result<Self, Status> {
         let shared = &gateway.shared;
+        let id = headers::request_id(headers).to_str().unwrap_or_default().to_owned();
+        let logged = || LoggedRequest::new(id.clone(), endpoints::GRPC, arrived);
         let caller = if free {
             None
         } else {
-            let caller =
-                shared.auth.caller(origin, headers).map_err(|rejection| status::of_rejection(&rejection))?;
+            let caller = shared.auth.caller(origin, headers).map_err(|rejection| {
+                logged().by(&shared.auth.anybody(origin, headers)).end(shared, &(&rejection).into());
+                status::of_rejection(&rejection)
+            })?;
             if !is_probe {
-                gateway.charge(&caller, Cost::ONE).map_err(status::of_fault)?;
+                gateway.admit(&caller, Cost::ONE, logged).map_err(status::of_fault)?;
             }
             Some(caller)
         };
@@ -103,7 +107,7 @@ impl CallState {
             origin: origin.clone(),
             caller,
             arrived,
-            id: headers::request_id(headers).to_str().unwrap_or_default().to_owned(),
+            id,
             timeout,
             traceparent: headers::traceparent(headers),
             part: headers::part(headers).map_err(|rejection| status::of_rejection(&rejection))?,
@@ -171,7 +175,8 @@ impl CallState {
             Some("") | None => self.id.clone(),
             Some(own) => format!("{}/{own}", self.id),
         };
-        let mut logged = LoggedRequest::new(id, endpoints::GRPC, *arrived);
+        let mut logged =
+            self.caller.iter().fold(LoggedRequest::new(id, endpoints::GRPC, *arrived), LoggedRequest::by);
         logged.is_for(&request.model_name);
         let traceparent = logged.trace(self.shared(), self.traceparent.clone());
         let envelope = Envelope {
@@ -242,6 +247,7 @@ impl CallState {
 
     /// Logs the attempts of a failed inference, and returns its status.
     pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Status {
+        logged.failed(&error);
         error.flight().into_iter().for_each(|flight| self.note_tries(logged, flight));
         status::of_inference(error)
     }

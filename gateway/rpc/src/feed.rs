@@ -2,9 +2,11 @@
 
 mod activity;
 mod machines;
+mod path;
 mod scope;
 
 use std::{
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -14,11 +16,12 @@ use futures_util::future::LocalBoxFuture;
 use lineside_diagnosis::{ClusterDiagnostic, redundancy::MachineLosses};
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission},
+    cluster::GatewayLoad,
     gateway::{Gateway, shared::Shared},
     routing::report::UpstreamReport,
 };
 use lineside_wire::{
-    ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing, TaskInfo, TaskOutput, TaskSpec,
+    ActivityResult, EngineInfo, MembersResult, ModelInfo, NodeId, Standing, TaskInfo, TaskOutput, TaskSpec,
 };
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -30,6 +33,7 @@ use tokio::{
 use self::{
     activity::{Activity, TICK},
     machines::Machines,
+    path::RequestPath,
 };
 use crate::services::{Services, Shard};
 
@@ -58,6 +62,7 @@ pub struct Feed {
     activity: Mutex<Activity>,
     others: Mutex<ActivityResult>,
     machines: Mutex<Machines>,
+    gateways: Mutex<BTreeMap<NodeId, GatewayLoad>>,
     redundancy: Mutex<Vec<MachineLosses>>,
 }
 
@@ -78,6 +83,7 @@ pub(crate) struct Snapshot {
     all_activity: Part,
     all_upstreams: Part,
     machines: Part,
+    path: Part,
     redundancy: Part,
 }
 
@@ -97,6 +103,7 @@ pub(crate) struct SentParts {
     activity: u64,
     upstreams: u64,
     machines: u64,
+    path: u64,
     redundancy: u64,
     requests: u64,
     jobs: u64,
@@ -128,6 +135,8 @@ pub(crate) struct News {
     /// The CPU, memory, disk and share of the work of each member.
     #[serde(skip_serializing_if = "Option::is_none")]
     machines: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path: Option<Box<RawValue>>,
     /// What the cluster would lack without each member. It names models and stations, so a scoped key gets none.
     #[serde(skip_serializing_if = "Option::is_none")]
     redundancy: Option<Box<RawValue>>,
@@ -238,8 +247,15 @@ async fn ask_others(shard: &Shard) {
             let losses = management.redundancy(asked_at + OTHERS_WITHIN, shard.shared.now_ms() / 1000).await;
             *feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner) = losses;
         };
-        let (others, (), ()) =
-            tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings, redundancy);
+        let gateways = async {
+            // Read in the same round as the others, so that their shares compare.
+            let own = (shard.cluster.status().answered_by, shard.shared.metrics.load());
+            let others = shard.cluster.gateway_loads(asked_at + OTHERS_WITHIN).await;
+            *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
+                others.into_iter().chain([own]).collect();
+        };
+        let (others, (), (), ()) =
+            tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings, redundancy, gateways);
         *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
         sleep(OTHERS_EVERY).await;
     }
@@ -273,7 +289,9 @@ impl Snapshot {
         let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).show(Instant::now());
         let redundancy =
             Part::new(&*shard.services.feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner));
+        let gateways = shard.services.feed.gateways.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Self {
+            path: Part::new(&RequestPath::of(shard, gateways)),
             machines: Part::new(&machines),
             redundancy,
             at,
@@ -342,6 +360,7 @@ impl Snapshot {
             models,
             activity,
             upstreams: sees_cluster.then(|| self.upstreams(caller, &mut told.upstreams)).flatten(),
+            path: sees_cluster.then(|| self.path.unless(&mut told.path)).flatten(),
             machines: sees_cluster.then(|| self.machines.unless(&mut told.machines)).flatten(),
             redundancy: (sees_cluster && !caller.is_scoped())
                 .then(|| self.redundancy.unless(&mut told.redundancy))
@@ -419,6 +438,7 @@ mod tests {
             members: vec![testing::row_of(testing::member("press", models.clone())), gone],
         };
         Snapshot {
+            path: Part::new(&()),
             at: 7,
             all_members: super::members(members.clone()),
             members,

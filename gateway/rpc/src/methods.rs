@@ -24,7 +24,7 @@ use lineside_gateway_core::{
     gateway::{described, shared::Shared},
     inference::TaskRoute,
     routing::report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
-    telemetry::recent::{KeptImage, RequestRecord},
+    telemetry::recent::{KeptImage, RequestClient, RequestRecord},
 };
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_wire::{
@@ -151,7 +151,7 @@ pub struct Changed {
 /// The result of `requests.list`: the latest first.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RequestsResult {
-    /// Of those that succeeded, some of each second.
+    /// Of those that succeeded, the slow and the retried ones, and some others of each second.
     requests: Vec<RequestRecord>,
     errors: Vec<RequestRecord>,
 }
@@ -202,14 +202,18 @@ impl RpcResult {
                 list.parts.retain(|counts| sees(Permission::Statistics, &counts.model));
             }
             Self::Requests(lists) => {
-                let sees_all = shared.auth.allows(caller, Permission::Pictures, None);
+                let sees_all = shared.auth.sees_clients(caller);
+                let own_id = RequestClient::of(caller).and_then(|client| client.id);
                 for list in [&mut lists.requests, &mut lists.errors] {
                     // A request that failed before its model was known may have been for any.
                     list.retain(|one| {
                         one.model.as_deref().map_or(!caller.is_scoped(), |model| caller.sees_model(model))
                     });
-                    // The words of an error can repeat what was sent.
-                    list.iter_mut().filter(|_| !sees_all).for_each(|one| one.message = None);
+                    for one in list.iter_mut().filter(|_| !sees_all) {
+                        // The words of an error can repeat what was sent.
+                        one.message = None;
+                        one.client.take_if(|client| own_id.is_none() || client.id != own_id);
+                    }
                 }
             }
             Self::Members(list) => caller.redact_members(list),

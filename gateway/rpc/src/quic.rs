@@ -147,7 +147,7 @@ impl GatewayRpc {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let decoded = decode_part::<InferParams>(&call.params)
-                .and_then(|params| Ok((begin(&shard, &params.model, &mut call)?, params)));
+                .and_then(|params| Ok((begin(&shard, &caller, &params.model, &mut call)?, params)));
             let ((mut logged, envelope), params) = match decoded {
                 Ok(decoded) => decoded,
                 Err(fault) => return call.reply.fail(&fault, None),
@@ -172,7 +172,7 @@ impl GatewayRpc {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let decoded = decode_part::<GenerateParams>(&call.params).and_then(|params| {
-                let mut begun = begin(&shard, &params.model, &mut call)?;
+                let mut begun = begin(&shard, &caller, &params.model, &mut call)?;
                 let (params, prompt) = params.received(std::mem::take(&mut call.payload))?;
                 begun.1.is_local_only |= mark::in_body(&prompt);
                 Ok((begun, GenerationRequest::forwarded(params, prompt, &shard.cluster.models())))
@@ -240,14 +240,21 @@ impl GatewayRpc {
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
         // A probe is not charged, and models are charged where they are run.
         if call.method != method::HEALTH {
-            self.shard.charge(&caller, Cost::ONE)?;
+            let id = || new_request_id().to_str().unwrap_or_default().to_owned();
+            self.shard
+                .admit(&caller, Cost::ONE, || LoggedRequest::new(id(), endpoints::QUIC, call.arrived))?;
         }
         Ok((table::lookup(&call.method, Wire::Quic)?, caller))
     }
 }
 
 /// Begins the log entry of an inference that a peer asks for, and returns its envelope.
-fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(LoggedRequest, Envelope), Fault> {
+fn begin(
+    shard: &Shard,
+    caller: &Caller,
+    model: &ModelName,
+    call: &mut Incoming,
+) -> Result<(LoggedRequest, Envelope), Fault> {
     if shard.shared.is_leaving() {
         return Err(Fault::new(FaultCode::Draining, "this gateway is shutting down: try another gateway"));
     }
@@ -260,7 +267,7 @@ fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(Logge
     // It has no id but that of its trace.
     let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
     let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
-    let mut logged = LoggedRequest::new(id, endpoints::QUIC, call.arrived);
+    let mut logged = LoggedRequest::new(id, endpoints::QUIC, call.arrived).by(caller);
     logged.is_for(model.as_str());
     context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
     let timeout = call.deadline.map(|deadline| deadline - call.arrived);
@@ -282,7 +289,7 @@ fn says_local_only(params: &Bytes) -> Result<bool, Fault> {
 
 /// Logs a failed inference, and returns its fault.
 fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fault {
-    logged.flight = error.flight();
+    logged.failed(&error);
     logged.end_as::<()>(&shard.shared, Err(&error.fault));
     error.fault
 }

@@ -87,6 +87,8 @@ const GOODBYE_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum Serves {
     /// Everything.
     All,
+    /// Only health checks, for this reason.
+    Probes(&'static str),
     /// Only gRPC; everything is at this port.
     Grpc {
         /// The port of `listen`.
@@ -361,7 +363,13 @@ async fn answer(
 ) -> Response<OutBody> {
     match serves {
         Serves::Grpc { http } if !grpc::is_grpc(request.headers()) => elsewhere(guard, http, request),
-        Serves::All | Serves::Grpc { .. } => router::answer(shard, guard, origin, request).await,
+        Serves::Probes(why) if !matches!(request.uri().path(), "/readyz" | "/livez") => {
+            guard.end(true);
+            super::too_many(why).into_last_response(request_id(request.headers()))
+        }
+        Serves::All | Serves::Grpc { .. } | Serves::Probes(_) => {
+            router::answer(shard, guard, origin, request).await
+        }
     }
 }
 

@@ -171,11 +171,11 @@ async fn one_address_cannot_take_the_connections_of_all_others() {
     let mut first = gate.caller().await;
     let mut second = gate.caller().await;
     assert_eq!((first.get("/livez").await.status, second.get("/livez").await.status), (200, 200));
-    let reply = gate.caller().await.reply().await;
+    let reply = gate.caller().await.get("/v2").await;
     assert!(reply.error(503).contains("connections_per_address_max"));
     drop(second);
     // Other loopback addresses are other machines here, but not every system has more than one.
-    eventually("its place is free", async || gate.caller().await.get("/livez").await.status == 200).await;
+    eventually("its place is free", async || gate.caller().await.get("/v2").await.status == 200).await;
 }
 
 #[tokio::test]
@@ -281,12 +281,12 @@ async fn bodies_have_a_bound_together_and_connections_too() {
     // That answer closes its connection, because the rest of its body was left unread.
     second.closed().await;
     drop(second);
-    eventually("its place is free", async || gate.caller().await.get("/livez").await.status == 200).await;
+    eventually("its place is free", async || gate.caller().await.get("/v2").await.status == 200).await;
     let mut third = gate.caller().await;
     let mut fourth = gate.caller().await;
     eventually("both have a place", async || {
         for caller in [&mut third, &mut fourth] {
-            if caller.get("/livez").await.status != 200 {
+            if caller.get("/v2").await.status != 200 {
                 *caller = gate.caller().await;
                 return false;
             }
@@ -295,7 +295,7 @@ async fn bodies_have_a_bound_together_and_connections_too() {
     })
     .await;
     let mut fifth = gate.caller().await;
-    let reply = fifth.reply().await;
+    let reply = fifth.get("/v2").await;
     assert!(reply.error(503).contains("connections_max"));
     assert_eq!(reply.header("retry-after"), Some("1"));
     gate.line.go.add_permits(1);
@@ -303,7 +303,7 @@ async fn bodies_have_a_bound_together_and_connections_too() {
     drop(third);
     eventually("there is a place again", async || {
         let mut caller = gate.caller().await;
-        caller.get("/livez").await.status == 200
+        caller.get("/v2").await.status == 200
     })
     .await;
 }

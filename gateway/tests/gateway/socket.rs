@@ -550,11 +550,11 @@ async fn a_socket_keeps_the_place_of_its_connection() {
     let gate = Gate::paused(GatewayConfig { connections_max: 2, ..config() });
     let sockets = (Socket::open(&gate).await, Socket::open(&gate).await);
     let mut caller = gate.caller().await;
-    assert!(caller.reply().await.error(503).contains("connections_max"));
+    assert!(caller.get("/v2").await.error(503).contains("connections_max"));
     drop(sockets);
     eventually("there is a place", async || {
         let mut caller = gate.caller().await;
-        caller.get("/livez").await.status == 200
+        caller.get("/v2").await.status == 200
     })
     .await;
 }

@@ -75,6 +75,10 @@ const RULES: &[(&str, Rule)] = &[
     ("state/quality.json", Rule::Alone),
     ("state/record-gateways.json", Rule::Alone),
     ("state/rollouts.json", Rule::Alone),
+    ("access.jsonl*", Rule::Recreatable),
+    // Other ports are taken on another machine.
+    ("settings.ports.toml", Rule::Recreatable),
+    ("state/member-models", Rule::Recreatable),
     ("state/addresses.json", Rule::Recreatable),
     ("state/backup.json", Rule::Recreatable),
     // An old copy would bring spent budget back.

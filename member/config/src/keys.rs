@@ -344,6 +344,8 @@ See docs/operations/virtual-ip.md."
 nobody."
     gateway.recent: live "a whole number from 0 to 1000", if |n| *n <= 1_000;
     "Recent images to keep for the web UI, within 64 MiB. Viewing them needs a key with `requests.get`."
+    gateway.access_log in access_log: live "\"off\", \"file\" or \"stdout\"";
+    "A JSON line for each request. See docs/operations/requests.md#access-log."
     gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
         as OrNone, if is_http_url;
     "URL of an OTLP/HTTP collector. See docs/operations/monitoring.md#traces."
@@ -379,7 +381,7 @@ a slow upload, and a request in chunks."
     "Requests per second per client, identified by key or else by address. Further ones get 429. See
 docs/operations/overload.md#rate-limits."
     gateway.burst: live "a whole number from 1 to 1000000", if |burst| (1..=1_000_000).contains(burst);
-    "Burst size per client."
+    "Requests that a client may send at once, before its rate applies."
     gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
         if |bytes| *bytes == 0 || BYTES_PER_SECOND.contains(bytes);
     "Body bytes per second per client."
@@ -397,7 +399,8 @@ open. See docs/reference/http-api.md#shared-memory."
     gateway.attempts_max: live "a whole number from 1 to 16", if |attempts| attempts.get() <= 16;
     "Attempts per request. 1 disables failover."
     gateway.balancing: live "\"least_load\", \"round_robin\", \"weighted_round_robin\", \"power_of_two\" or \"rendezvous\"";
-    "The load balancing policy. See docs/operations/load-balancing.md#policies."
+    "The load balancing policy. \"least_connections\" is another name of the default. See
+docs/operations/load-balancing.md#policies."
     gateway.stall_after: live
         "0s or a duration from 50ms to 10s, for example \"250ms\"; 0s waits for the connection to fail",
         if |time: &Duration| time.is_zero() || STALLS.contains(time);

@@ -40,7 +40,7 @@ pub use compat::{changed_keys, load, load_file, show_json, show_text};
 pub use error::{InvalidConfig, Mistake};
 pub use files::SECRETS_DIRECTORY;
 pub use keys::is_level;
-pub use load::{ConfigSource, Flag, Sources, load_pushed};
+pub use load::{ConfigSource, Flag, PORTS_FILE, Sources, load_pushed};
 pub use loaded::LoadedConfig;
 pub use merge::REPLACES_ALL;
 pub use named_file::{NamedFile, PushedFile};
@@ -53,7 +53,7 @@ pub use sections::{
     ADDRESS_FILE, Backup, Certs, Config, Control, DEFAULT_PORT, Log, LogFormat, MaybeFile, Member, Node,
     Preset, host_name, usual_data_dir,
 };
-pub use settings::Settings;
+pub use settings::{AccessLog, Settings};
 pub use show::{Style, sample};
 pub use stations::{draft, history as station_history, judging::Judging, recipes};
 pub use units::{Size, read_time};

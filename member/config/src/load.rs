@@ -40,6 +40,9 @@ use crate::{
 /// Read when no file is named and it is there.
 const USUAL_FILE: &str = "/etc/lineside/lineside.toml";
 
+/// Below the data directory: the ports that replace defaults which were taken at the first start. All else overrides it.
+pub const PORTS_FILE: &str = "settings.ports.toml";
+
 /// Names the file, as `--config` does.
 const FILE_VARIABLE: &str = "LINESIDE_CONFIG";
 
@@ -164,21 +167,22 @@ fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<Settin
     let store = self::pushed(sources);
     let guard = store.guard();
     let guard = guard.as_ref().map(|(file, text)| (&**file, *text));
-    let restored = store.directory().join(RESTORED_FILE);
-    let mut loading = gathered(sources, Some(restored.as_path()), pushed.into_iter().chain(guard));
+    let mut loading = gathered(sources, Some(store.directory()), pushed.into_iter().chain(guard));
     loading.resolve_files(store.directory(), Some(&store.file()));
     loading.finish()
 }
 
 fn gathered<'a>(
     sources: &Sources,
-    restored: Option<&Path>,
+    data_dir: Option<&Path>,
     pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>,
 ) -> Loading {
     let mut loading = Loading::default();
     // A data directory that is closed to this user has no restored settings for it.
-    let restored = restored.filter(|file| file.exists()).map(|file| (file, Layer::Restored));
-    for (file, layer) in sources.file.as_deref().map(|file| (file, Layer::Own)).into_iter().chain(restored) {
+    let [ports, restored] =
+        [PORTS_FILE, RESTORED_FILE].map(|name| Some(data_dir?.join(name)).filter(|file| file.exists()));
+    for (file, layer) in [(&ports, Layer::Own), (&sources.file, Layer::Own), (&restored, Layer::Restored)] {
+        let Some(file) = file else { continue };
         match std::fs::read(file) {
             Ok(bytes) => loading.file(file, &bytes, layer),
             Err(error) => {
@@ -547,6 +551,12 @@ impl Loading {
 /// The key that was probably meant: the same name in another section, else the nearest.
 fn suggest(path: &str) -> Option<&'static Key> {
     let (section, name) = path.split_once('.').unwrap_or(("", path));
+    // What other gateways call it is closer to `x_ratelimit`, which limits nothing.
+    let name = if ["rate", "rate_limit", "ratelimit", "rate-limit", "rps"].contains(&name) {
+        "rate_per_second"
+    } else {
+        name
+    };
     let distance = |key: &Key| match section {
         // Without a section, or with one that is right or wrong in the same way as the name, names are compared.
         "" => strsim::damerau_levenshtein(name, key.name),

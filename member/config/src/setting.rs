@@ -434,11 +434,11 @@ impl Setting for Reason {
 
 /// A setting that is one of a few words, each written in one way.
 macro_rules! words {
-    ($($type:ty { $($word:literal = $variant:ident),+ $(,)? })*) => {$(
+    ($($type:ty { $($word:literal $(| $alias:literal)? = $variant:ident),+ $(,)? })*) => {$(
         impl Setting for $type {
             fn read(raw: &Raw) -> Option<Self> {
                 match raw.text()? {
-                    $($word => Some(Self::$variant),)+
+                    $($word $(| $alias)? => Some(Self::$variant),)+
                     _ => None,
                 }
             }
@@ -456,12 +456,13 @@ macro_rules! words {
 words! {
     Preset { "lan" = Lan, "fast" = Fast }
     Policy {
-        "least_load" = LeastLoad,
+        "least_load" | "least_connections" = LeastLoad,
         "round_robin" = RoundRobin,
         "weighted_round_robin" = WeightedRoundRobin,
         "power_of_two" = PowerOfTwo,
         "rendezvous" = Rendezvous,
     }
+    crate::settings::AccessLog { "off" = Off, "file" = File, "stdout" = Stdout }
     LogFormat { "auto" = Auto, "human" = Human, "json" = Json }
     Control { "watch" = Watch, "poll" = Poll, "explicit" = Explicit }
     Tls { "off" = Off, "cluster" = Cluster, "files" = Files }

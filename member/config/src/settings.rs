@@ -2,6 +2,8 @@
 
 use std::ops::{Deref, DerefMut};
 
+use lineside_gateway::access_log::Sink;
+
 use crate::{loaded::LoadedConfig, sections::Config};
 
 /// The settings of a member, with their origins.
@@ -13,12 +15,38 @@ use crate::{loaded::LoadedConfig, sections::Config};
 pub struct Settings {
     /// The values that [`Config`] has fields for, and the origins of all values.
     pub base: LoadedConfig,
+    /// `gateway.access_log`.
+    pub access_log: AccessLog,
+}
+
+/// Where a gateway writes a line for each request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AccessLog {
+    /// Nowhere.
+    #[default]
+    Off,
+    /// To `access.jsonl` in the data directory. With a path of its choice, a push could write to any file.
+    File,
+    /// To standard output.
+    Stdout,
+}
+
+impl Settings {
+    /// Returns where the access log goes, if it is on.
+    pub fn access_log_sink(&self) -> Option<Sink> {
+        match self.access_log {
+            AccessLog::Off => None,
+            AccessLog::File => Some(Sink::File(self.config.data_dir().join("access.jsonl"))),
+            AccessLog::Stdout => Some(Sink::Stdout),
+        }
+    }
 }
 
 impl From<LoadedConfig> for Settings {
     /// Gives all further settings their defaults.
     fn from(base: LoadedConfig) -> Self {
-        Self { base }
+        Self { base, access_log: AccessLog::default() }
     }
 }
 

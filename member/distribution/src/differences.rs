@@ -1,7 +1,8 @@
 //! Where this member differs from the desired state because of a local file, and the command that ends it. Pure.
 
 use lineside_wire::{
-    Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, Severity, VersionState, problem,
+    DesiredModel, Diagnostic, ModelAction, ModelCopy, ModelName, ModelVersion, NodeId, Severity,
+    VersionState, problem,
 };
 
 use crate::{Conflict, DesiredState, Inventory, KnownModels, LocalFiles, RepositoryFile};
@@ -38,6 +39,30 @@ impl Differences<'_> {
         let lost = lost.filter_map(|conflict| self.lost_push(conflict));
         let of_model = |name| self.deleted(name).into_iter().chain(self.undistributed(name));
         ignored.chain(self.inventory.names().flat_map(of_model)).chain(lost).collect()
+    }
+
+    /// Lists the pushed versions that should serve, and of which no running member has a replica.
+    #[must_use]
+    pub fn without_replica(&self) -> Vec<Diagnostic> {
+        let lost = |DesiredModel { name, versions, history }: &DesiredModel| {
+            let mut versions = versions.iter().map(|entry| entry.version);
+            let version =
+                versions.rfind(|version| self.desired.state(name, *version) == VersionState::Active)?;
+            history.iter().find(|line| line.version == version && line.action == ModelAction::Push)?;
+            let held = self
+                .inventory
+                .of(name)
+                .filter(|holding| holding.is_present)
+                .map(|holding| holding.copy.version);
+            let message = format!(
+                "no running member has a replica of {name} version {version}, which was pushed: start the machine that \
+                 had it, push it again, or run `lineside models rm {name} --version {version}`"
+            );
+            held.chain(self.inventory.idle(name))
+                .all(|held| held < version)
+                .then(|| diagnostic(Severity::Warning, name, message))
+        };
+        self.desired.models().filter_map(lost).collect()
     }
 
     /// The files here that differ from the cluster's content of their version.

@@ -57,7 +57,7 @@ impl Placement {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ByHand => "a person put it there",
-            Self::Chosen => "it is chosen",
+            Self::Chosen => "it was chosen to hold a replica",
             Self::ForPipeline => "a pipeline there uses it",
             Self::OtherStepLabels => "its labels do not match the settings of a step's model",
             Self::EarlierRelease => "its release runs neither pipelines nor WebAssembly",

@@ -133,7 +133,7 @@ fn create_or_load(
         Ok((identity, true)) => Ok((identity, IdentityOrigin::Created)),
         Ok((identity, false)) => Ok((identity, IdentityOrigin::Existing)),
         Err(error @ IdentityError::Missing(_)) => {
-            let remedy = "get a join command on the CA host (`lineside token create`) and run it here, or omit --no-init \
+            let remedy = "get a join command from `lineside token create` on the CA host and run it here, or omit --no-init \
              to create a cluster";
             Err(MemberError::new(FailureKind::Config, unusable_text(config), error, remedy))
         }
@@ -151,13 +151,16 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
             FailureKind::Config,
             "cannot join another cluster from here",
             format!("{} is the CA of a cluster that was created on this machine", authority.display()),
-            "name an empty directory with --data-dir, or move this one away; the token was not used",
+            format!(
+                "run the same command with an empty directory:{}; the token was not used",
+                unused_data_dir_flag(config)
+            ),
         ));
     }
     tracing::info!(%role, addresses = ?token.addresses(), "joining a cluster");
-    let issued = enrol(token, role, &config.name()).await.map_err(|failure| join_failure(&failure))?;
+    let issued = enrol(token, role, &config.name()).await.map_err(|failure| join_failure(&failure, role))?;
     let directory = data.join(IDENTITY_DIRECTORY);
-    let spent = "free disk space or fix the directory, and create a new token (`lineside token create`): this one is \
+    let spent = "free disk space or fix the directory, and create a new token (`lineside token create` on the CA host): this one is \
          used";
     // Before the identity: no power cut may leave a member that does not know that it lacks the pushed settings.
     mark_joining(&data, seeds(token).await).or_fail(
@@ -177,15 +180,17 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
     Ok(identity)
 }
 
-fn join_failure(failure: &EnrolFailure) -> MemberError {
+fn join_failure(failure: &EnrolFailure, role: Role) -> MemberError {
     let exit = match failure {
         EnrolFailure::NoAnswer { .. } => FailureKind::Unreachable,
         // The same would happen at every start: a supervisor should stop.
         EnrolFailure::Refused { fate: TokenFate::Spent, .. } => FailureKind::Config,
         EnrolFailure::Refused { .. } | EnrolFailure::Answer { .. } => FailureKind::Failed,
     };
-    // What to do is part of each.
-    MemberError::new(exit, "this machine could not join the cluster", failure, "")
+    // What to do is part of each. But a CA host of 0.5.0 admits no gateway with a node's token.
+    let needs_role = matches!(exit, FailureKind::Config) && role == Role::Gateway;
+    let remedy = if needs_role { "run `lineside token create --role gateway` on that machine" } else { "" };
+    MemberError::new(exit, "this machine could not join the cluster", failure, remedy)
 }
 
 /// Keeps which authority's token it was. Without it the machine works all the same.
@@ -217,11 +222,21 @@ fn check_same_cluster(config: &Config, identity: &Identity, token: &Token) -> Re
             data.display()
         ),
         format!(
-            "omit --join to stay a member of {}, or name an empty directory with --data-dir; an identity is \
-             never replaced, and the token was not used",
-            cluster.short()
+            "omit --join to stay a member of {}, or run the same command with an empty directory:{}; an \
+             identity is never replaced, and the token was not used",
+            cluster.short(),
+            unused_data_dir_flag(config)
         ),
     ))
+}
+
+/// Returns ` --data-dir DIR` for a directory beside the member's that does not exist yet.
+pub(crate) fn unused_data_dir_flag(config: &Config) -> String {
+    let own = config.data_dir();
+    let mut beside = config.clone();
+    beside.member.data_dir =
+        (2..100).map(|number| own.with_added_extension(number.to_string())).find(|other| !other.exists());
+    beside.data_dir_flag()
 }
 
 fn check_role(config: &Config, roles: Roles, identity: &Identity) -> Result<(), MemberError> {

@@ -4,6 +4,7 @@ mod background;
 pub(crate) mod bootstrap;
 mod discovery_setup;
 mod free_memory;
+mod free_ports;
 mod mesh_setup;
 pub(crate) mod node_setup;
 pub(crate) mod options;

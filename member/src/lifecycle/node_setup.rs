@@ -87,12 +87,14 @@ pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
     })
 }
 
-/// Three quarters of the machine's memory, so that models that take all they can do not make the system end something else. Where the system does not tell, as much as any model of 2 GiB needs.
+/// Three quarters of the machine's or the cgroup's memory, so that models that take all they can do not make the
+/// system end something else. Where the system does not tell, as much as any model of 2 GiB needs.
 pub(super) fn usable_memory() -> u64 {
     const UNKNOWN: u64 = 8 << 30;
     const LEAST: u64 = 1 << 30;
     let told = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = told.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB"));
     let total = total.and_then(|kibibytes| kibibytes.trim().parse::<u64>().ok());
-    total.map_or(UNKNOWN, |kibibytes| (kibibytes.saturating_mul(1024) / 4 * 3).max(LEAST))
+    let of_machine = total.map_or(UNKNOWN, |kibibytes| (kibibytes.saturating_mul(1024) / 4 * 3).max(LEAST));
+    lineside_disk::cgroup::memory().map_or(of_machine, |cgroup| of_machine.min(cgroup.limit / 4 * 3))
 }

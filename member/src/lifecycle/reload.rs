@@ -71,6 +71,7 @@ impl Reloader {
         let next = self.in_force.config.clone();
         if let Some((services, with_models)) = &self.gateway {
             services.shared.reload(settings::gateway_config(&next, *with_models));
+            services.shared.access_log.set(self.in_force.access_log_sink());
             if let Some(jobs) = services.jobs() {
                 jobs.reload(next.jobs.clone());
             }

@@ -49,7 +49,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     bootstrap::{self, Bootstrap},
-    discovery_setup, mesh_setup, node_setup,
+    discovery_setup,
+    free_ports::MovedPorts,
+    mesh_setup, node_setup,
     options::RunOptions,
     port_check,
     reload::Reloader,
@@ -67,12 +69,15 @@ pub(crate) async fn start(
     options: &RunOptions,
     reloads: watch::Receiver<u64>,
 ) -> Result<RunningMember, MemberError> {
+    let data_dir = data_dir::lock(&settings.config.data_dir())?;
+    let settings = &mut *Box::new(settings.clone());
+    let moved = MovedPorts::find(settings, roles, options.join.is_some());
     let config = &settings.config;
-    let data_dir = data_dir::lock(&config.data_dir())?;
     let was_used = data_dir::state_directory(config).exists();
     port_check::check(config, roles)?;
     let library = roles.node.then(|| runtime::find(config.node.onnxruntime.as_deref())).transpose()?;
-    let bootstrap = bootstrap::bootstrap(config, roles, options).await?;
+    let bootstrap = bootstrap::bootstrap(&moved.with_own_name(config), roles, options).await?;
+    moved.store(config)?;
     let prefetched = Box::pin(prefetch(settings, roles, &options.config_source, &bootstrap)).await?;
     let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
     started.log(config, was_used);
@@ -149,6 +154,9 @@ fn assemble(
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
     let sockets = base.bind(&service, own.book())?;
+    if let Some(gateway) = &sockets.gateway {
+        gateway.services.shared.access_log.set(settings.access_log_sink());
+    }
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
     let bound = address::Sockets::of(config, sockets.mesh.local_addr(), http);
     let reachable = own.begin(&base.local, bound, &seeds);

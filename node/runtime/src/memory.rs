@@ -12,9 +12,11 @@ pub(crate) fn written_bytes() -> Option<u64> {
     told("VmData:", &fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// Bytes that the machine can give without swapping. `None` where the system does not say.
+/// Bytes that the machine and the cgroup can give without swapping. `None` where the system does not say.
 pub fn available_bytes() -> Option<u64> {
-    told("MemAvailable:", &fs::read_to_string("/proc/meminfo").ok()?)
+    let of_machine = told("MemAvailable:", &fs::read_to_string("/proc/meminfo").ok()?)?;
+    let of_cgroup = lineside_disk::cgroup::memory().map(|cgroup| cgroup.limit.saturating_sub(cgroup.used));
+    Some(of_machine.min(of_cgroup.unwrap_or(u64::MAX)))
 }
 
 fn told(what: &str, status: &str) -> Option<u64> {

@@ -145,12 +145,12 @@ impl Registry {
     ) -> Result<Option<String>, TokenRefusal> {
         let entry = self.entry(id).ok_or(TokenRefusal::Unknown)?;
         let is_over = entry.expires <= seconds(now);
+        // A node may run a gateway too, so that role gains nothing.
+        let has_role = entry.role == role || (entry.role, role) == (Role::Node, Role::Gateway);
         match (&entry.end, is_over) {
             (Some(End::Revoked { .. }), _) | (Some(End::Used(_)), true) => Err(TokenRefusal::Used),
             (None, true) => Err(TokenRefusal::Expired),
-            (Some(End::Used(_)) | None, false) if entry.role != role => {
-                Err(TokenRefusal::OtherRole(entry.role))
-            }
+            (Some(End::Used(_)) | None, false) if !has_role => Err(TokenRefusal::OtherRole(entry.role)),
             (Some(End::Used(_)) | None, false) => Ok(entry.name.clone()),
         }
     }

@@ -50,7 +50,12 @@ enum Selection {
 }
 
 impl RevokeArgs {
-    pub(super) fn run(self, format: Format) -> Outcome {
+    pub(crate) fn of_node(node: NodeId, ca: AuthorityArgs) -> Self {
+        // It is a member, even if another CA host has admitted it.
+        Self { what: node.to_string(), force: true, ca }
+    }
+
+    pub(crate) fn run(self, format: Format) -> Outcome {
         let (told, ended, ca) = self.revoke()?;
         format.write(told, &serde_json::json!({"ended": ended}))?;
         let exit = ca.confirm("no member learns of it");

@@ -106,9 +106,11 @@ impl PushArgs {
             Failure::new(Exit::Config, what, error, "name an existing, readable text file")
         };
         let bytes = std::fs::read(&file).map_err(|error| unreadable(error.to_string()))?;
-        load_file(&file, &bytes)?.check_pushable()?;
+        let loaded = load_file(&file, &bytes)?;
+        loaded.check_pushable()?;
         let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
         let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
+        let settings = connect.settings().clone();
         let ready = connect.ready()?;
         runtime()?.block_on(async {
             let (operator, rows) = Operator::of_all(ready, passphrase).await?;
@@ -118,6 +120,9 @@ impl PushArgs {
             drop(progress);
             let pushed = pushed?;
             format.output.write(told(&pushed, check), &pushed)?;
+            if let Ok(in_force) = settings.load(Vec::new()) {
+                super::note_burst(&loaded, in_force.config.gateway.burst);
+            }
             Ok(Exit::Ok)
         })
     }

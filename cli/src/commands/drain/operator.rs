@@ -146,7 +146,13 @@ fn is_gone(row: &MemberRow, error: &AskError) -> bool {
 
 /// An order to a member that is not there.
 fn gone(name: &str, row: &MemberRow, order: &str) -> Failure {
+    // An ambiguous name is followed by the start of its id.
+    let remove = format!(
+        "start it again, or if it is gone for good, remove it with `lineside members rm {}`",
+        name.rsplit(' ').next().unwrap_or(name)
+    );
     let remedy = match order {
+        method::MEMBER_DRAIN if row.state == Standing::Down.as_str() => &remove,
         method::MEMBER_DRAIN => "nothing is left to do: it gets no requests, and can be switched off",
         _ => {
             "start it first; or, while it is stopped, create or remove the file state/cordoned in its data \

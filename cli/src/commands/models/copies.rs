@@ -17,6 +17,10 @@ use crate::{
     output::{self, Format, FormatArgs, Table},
 };
 
+/// How often, and at what interval, a push looks for its replica.
+const ANNOUNCEMENT_POLLS: usize = 100;
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// What is listed.
 #[derive(Debug, Args)]
 pub(super) struct CopiesArgs {
@@ -177,6 +181,55 @@ fn table(contents: &[Content]) -> Table {
         ]);
     }
     table
+}
+
+/// Returns how many nodes will keep a version and how many there are, or `None` while no node announces it.
+fn planned_replicas(
+    rows: &[MemberRow],
+    name: &ModelName,
+    version: lineside_wire::ModelVersion,
+) -> Option<(usize, usize)> {
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let machines: Vec<_> = present
+        .filter_map(|row| Some(Machine { node: row.node, shared: row.member.as_ref()?.shared.as_deref()? }))
+        .collect();
+    if machines.len() == 1 {
+        return Some((1, 1));
+    }
+    let mut copies = machines.iter().flat_map(|machine| &machine.shared.copies);
+    let copy = copies.find(|copy| copy.name == *name && copy.version == version && !copy.partial)?;
+    Some((place(copy, &machines).values().filter(|placement| placement.has()).count(), machines.len()))
+}
+
+/// Says on stderr if only one machine will keep a version that was just pushed.
+pub(super) async fn note_single_disk(
+    client: &lineside_client::Client,
+    name: &ModelName,
+    version: lineside_wire::ModelVersion,
+) {
+    // A node serves a version a moment before it announces its replica.
+    for _ in 0..ANNOUNCEMENT_POLLS {
+        let Ok(list) = members(client).await else { break };
+        match planned_replicas(&list.members, name, version) {
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+            Some((2.., _)) => return,
+            Some((_, nodes)) => {
+                // Whoever has a single machine expects no more.
+                let level = if list.members.len() > 1 { "warning" } else { "note" };
+                let remedy = if nodes > 1 {
+                    "let `copies` and `place` in its model.toml allow two nodes"
+                } else {
+                    "add a node"
+                };
+                return output::note(format_args!(
+                    "{level}: {name} version {version} will be on one disk only: keep its files, or {remedy}"
+                ));
+            }
+        }
+    }
+    output::note(format_args!(
+        "warning: no replica of {name} version {version} is known yet: keep its files"
+    ));
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use tokio::{
 
 use super::{
     super::connect::{ConnectArgs, label, members, not_answered},
+    copies::note_single_disk,
     dependents::note_users,
     hub::Source,
     list::size,
@@ -118,6 +119,7 @@ impl PushArgs {
             }
             pushed.note(output);
             if pushed.newer.is_none() {
+                note_single_disk(client, &pushed.name, pushed.version).await;
                 note_users(client, &members(client).await?.members, &pushed.name).await;
             }
             Ok(Exit::Ok)
@@ -372,15 +374,16 @@ async fn serves(
         }
         let taker = list.members.iter().find(|row| label(&list.members, row) == member);
         let model = taker.and_then(of).or_else(|| elsewhere(&list.members, name, version));
+        let mut models =
+            list.members.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+        let has_previous = models.any(|model| model.name == *name && serves(model));
+        let kept = if has_previous { "the previous version keeps serving; " } else { "" };
         let failed = |why: String| {
             Failure::new(
                 Exit::Failure,
                 format!("{name} version {version} is in the cluster, and does not serve on {member}"),
                 why,
-                format!(
-                    "the previous version keeps serving; `lineside models rm {name} --version {version}` \
-                     removes this one"
-                ),
+                format!("{kept}`lineside models rm {name} --version {version}` removes this one"),
             )
         };
         if let Some(problem) = taker.and_then(|row| unplaced(row, name, version)) {

@@ -12,7 +12,13 @@ use tokio::time::Instant;
 use tracing::instrument::Instrumented;
 
 use super::link_watch::LinkWatch;
-use crate::{Balancer, Outcome, balancer::Lease, budget::Why, call::InferReply, failover::StallDetector};
+use crate::{
+    Balancer, FailedAttempt, Outcome, Transit,
+    balancer::Lease,
+    budget::Why,
+    call::InferReply,
+    failover::{Liveness, StallDetector},
+};
 
 pub(super) type AttemptResult = Result<InferReply, CallFailure>;
 
@@ -25,9 +31,22 @@ pub(super) struct Attempt<'a> {
     pub(super) stall: StallDetector,
     /// `None` for the node in this process.
     pub(super) link: Option<LinkWatch>,
+    pub(super) transit: Option<&'a Transit>,
 }
 
 impl Attempt<'_> {
+    /// Records for the call's caller that this attempt has brought no result.
+    #[cold]
+    pub(super) fn record_failure(&self, outcome: &'static str) {
+        if let Some(transit) = self.transit {
+            transit.add_failure(FailedAttempt {
+                node: self.lease.node(),
+                outcome,
+                duration: self.started_at.elapsed(),
+            });
+        }
+    }
+
     /// Brings the lease's link delay up to date, and returns by how much it has grown.
     pub(super) fn update_link_delay(&mut self) -> Duration {
         let Some(link) = &self.link else { return Duration::ZERO };
@@ -81,10 +100,15 @@ impl<'a> InFlight<'a> {
         }
     }
 
-    /// Removes any one attempt.
-    pub(super) fn pop(&mut self) -> Option<Box<Attempt<'a>>> {
+    /// Cancels any one attempt. Unless its peer has stalled, `outcome` says why.
+    pub(super) fn pop(&mut self, outcome: &'static str) -> Option<Box<Attempt<'a>>> {
         let mut attempt = self.slots.iter_mut().find_map(Option::take)?;
         attempt.update_link_delay();
+        attempt.record_failure(if attempt.stall.liveness() == Liveness::Stalled {
+            "STALLED"
+        } else {
+            outcome
+        });
         Some(attempt)
     }
 }
@@ -93,7 +117,7 @@ impl Drop for InFlight<'_> {
     /// Reports the attempts of a cancelled call. Otherwise a hanging peer would go undetected if callers always cancel
     /// before their deadlines.
     fn drop(&mut self) {
-        while let Some(attempt) = self.pop() {
+        while let Some(attempt) = self.pop("CANCELLED") {
             self.balancer.report(attempt.lease, Outcome::Abandoned, Instant::now().into_std());
         }
     }

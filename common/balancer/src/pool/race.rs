@@ -39,6 +39,7 @@ use super::{
 };
 use crate::{
     Alarm, Outcome, Wanted,
+    attempt_record::outcome_of,
     balancer::Lease,
     budget::Why,
     call::{CallError, InferCall, InferReply},
@@ -228,7 +229,15 @@ impl<'a, T: Transport> Race<'a, T> {
                     (future, StallDetector::new(self.stall_timeouts, signs, now.into_std()), link)
                 }
             };
-        Box::new(Attempt { future: future.instrument(span), lease, why, started_at: now, stall, link })
+        Box::new(Attempt {
+            future: future.instrument(span),
+            lease,
+            why,
+            started_at: now,
+            stall,
+            link,
+            transit: self.transit,
+        })
     }
 
     /// Sends an attempt over the network.
@@ -273,6 +282,7 @@ impl<'a, T: Transport> Race<'a, T> {
         let left = self.call.deadline.saturating_duration_since(Instant::now());
         let jitter = self.pool.balancer.random_fraction();
         let is_link_full = attempt.link.as_ref().is_some_and(LinkWatch::is_rejected);
+        attempt.record_failure(if is_link_full { "LINK_BUSY" } else { outcome_of(&failure) });
         // A client's program knows overload as `AllBusy`.
         if is_link_full
             && !attempt.lease.is_gateway
@@ -355,7 +365,7 @@ impl<'a, T: Transport> Race<'a, T> {
         if self.expires_at <= now {
             let unsent = in_flight.iter_mut().all(|attempt| self.is_unsent(attempt));
             let executed = if unsent { Executed::No } else { Executed::Maybe };
-            while let Some(attempt) = in_flight.pop() {
+            while let Some(attempt) = in_flight.pop("TIMEOUT") {
                 pool.report(attempt.lease, Outcome::Late);
             }
             return Step::Done(Err(self.history.timeout_error(executed)));
@@ -450,7 +460,7 @@ impl<'a, T: Transport> Race<'a, T> {
 
     /// Cancels all attempts in flight. The caller has checked that they are unsent.
     fn cancel_unsent(&mut self, in_flight: &mut InFlight<'_>) {
-        while let Some(attempt) = in_flight.pop() {
+        while let Some(attempt) = in_flight.pop("UNSENT") {
             let Attempt { lease, started_at, .. } = *attempt;
             let reason = format!("no connection within {:?}", started_at.elapsed());
             let unsent = CallFailure::Lost { node: lease.node(), sent: false, died: false, reason };
@@ -482,7 +492,7 @@ impl<'a, T: Transport> Race<'a, T> {
 
     /// Cancels the remaining attempts, and reports all outstanding leases to the balancer.
     fn finish(&mut self, in_flight: &mut InFlight<'_>, succeeded: bool) {
-        while let Some(attempt) = in_flight.pop() {
+        while let Some(attempt) = in_flight.pop("OVERTAKEN") {
             let stalled = attempt.stall.liveness() == Liveness::Stalled;
             self.pool.report(attempt.lease, if stalled { Outcome::Late } else { Outcome::Overtaken });
         }

@@ -25,6 +25,7 @@ use tracing::debug;
 use super::{DEADLINE_GRACE, Pool, destination, micros};
 use crate::{
     Balancer, Outcome, Wanted,
+    attempt_record::{FAILURES_MAX, FailedAttempt, outcome_of},
     balancer::{Lease, NoLease},
     budget::Why,
     call::CallError,
@@ -68,8 +69,9 @@ impl Pool<Mesh> {
         call.params.seed.get_or_insert_with(rand::random);
         call.params.asked_at.get_or_insert_with(unix_seconds);
         let mut history = History::new(&call.context, self.tries.attempts_max);
-        let (first, current) = self.open_stream(&call, &excluded, None, &mut history).await?;
-        let (node, attempts) = (current.node, current.attempts);
+        let (first, mut current) = self.open_stream(&call, &excluded, None, &mut history).await?;
+        let (node, attempts, failures) =
+            (current.node, current.attempts, std::mem::take(&mut current.failures));
         // A node of an earlier release emits tool calls as plain text. A node that resumes must then do the same, or
         // the caller would get part of a tool call twice.
         let GenerateParams { model, version, tool_calls, .. } = &mut call.params;
@@ -86,7 +88,9 @@ impl Pool<Mesh> {
         let (first, generation) = generation.record(first);
         let items = stream::once(async move { Ok((node, first)) })
             .chain(stream::unfold(generation, Generation::next));
-        Ok(TextStream::new(node, attempts, items))
+        let mut stream = TextStream::new(node, attempts, items);
+        stream.failures = failures;
+        Ok(stream)
     }
 
     /// Opens a stream on some peer, and returns it with its first item. `failed` is the attempt to resume, if any.
@@ -119,7 +123,7 @@ impl Pool<Mesh> {
         model_failures: &mut Vec<Lease>,
     ) -> Result<(GeneratedItem, PeerStream), CallError> {
         let deadline = Instant::now() + call.first_token_timeout();
-        let mut why = Why::First;
+        let (mut why, mut failures) = (Why::First, Vec::new());
         loop {
             if let Some(failed) = failed.take() {
                 why = self.prepare_retry(call, failed, history, model_failures, deadline).await?;
@@ -143,9 +147,20 @@ impl Pool<Mesh> {
             };
             self.budget.counters().count_attempt(why);
             match self.start_attempt(call, lease, history, deadline).await {
-                Start::Streaming(first, rest) => return Ok((first, *rest)),
+                Start::Streaming(first, mut rest) => {
+                    rest.failures = failures;
+                    return Ok((first, *rest));
+                }
                 Start::Timeout => return Err(history.timeout_error(Executed::Maybe)),
-                Start::Failed(lease, failure) => failed = Some((lease, failure)),
+                Start::Failed(lease, failure) => {
+                    failures.push(FailedAttempt {
+                        node: lease.node(),
+                        outcome: outcome_of(&failure),
+                        duration: now.elapsed(),
+                    });
+                    failures.truncate(FAILURES_MAX);
+                    failed = Some((lease, failure));
+                }
             }
         }
     }
@@ -225,6 +240,7 @@ impl Pool<Mesh> {
                     started_at: Instant::now(),
                     tokens: 0,
                     attempts: history.attempts(),
+                    failures: Vec::new(),
                 };
                 Start::Streaming(first, Box::new(rest))
             }
@@ -377,6 +393,8 @@ impl Generation {
 
 /// The items from one peer after its first.
 struct PeerStream {
+    /// The attempts before this one.
+    failures: Vec<FailedAttempt>,
     items: BoxStream<'static, Result<Item, CallFailure>>,
     node: NodeId,
     /// `None` once the stream has ended.

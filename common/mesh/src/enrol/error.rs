@@ -218,7 +218,7 @@ fn presented_ca(found: Option<Fingerprint>) -> String {
 fn token_advice(sent: bool) -> &'static str {
     if sent {
         "The token may already be spent: try again with the same one, and with a new one (`lineside token \
-         create`) when it is rejected"
+         create` on that machine) when it is rejected"
     } else {
         "Nothing was sent, and the token can still be used"
     }
@@ -228,7 +228,7 @@ fn token_advice(sent: bool) -> &'static str {
 fn fault_advice(fault: &Fault) -> &'static str {
     match fault.code {
         FaultCode::PermissionDenied => {
-            "This token is not valid here: create a new one for the right role (`lineside token create`)"
+            "This token is not valid here: create a new one for the right role (`lineside token create` on that machine)"
         }
         _ if fault.retryable => "The token may still be valid: try again in a moment",
         _ => "Run `lineside token list` on that machine to see whether the token was used",

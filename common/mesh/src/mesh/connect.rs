@@ -201,7 +201,7 @@ impl Inner {
             let node = peer.identity.node;
             let remote = peer.remote;
             if peer.is_member() {
-                info!(%node, %remote, reason, "peer disconnected");
+                info!(%node, name = peer.identity.name, %remote, reason, "peer disconnected");
             } else {
                 // Clients disconnect routinely.
                 debug!(%node, %remote, reason, "client disconnected");
@@ -222,7 +222,7 @@ impl Inner {
         self.tasks.spawn(async move {
             if let Err(panic) = AssertUnwindSafe(driver).catch_unwind().await {
                 let panic = panics::message(&*panic);
-                error!(peer = %peer.identity.node, panic, "a connection's driver panicked; closing the connection");
+                error!(peer = %peer.identity.node, name = peer.identity.name, panic, "a connection's driver panicked; closing the connection");
                 peer.close(CloseCode::ProtocolError);
             }
             inner.unregister(&peer);

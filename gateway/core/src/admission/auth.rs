@@ -274,6 +274,14 @@ impl Auth {
         self.judge(caller, permission, model).is_ok()
     }
 
+    /// Whether the caller may see who sent other requests, and their error messages.
+    pub fn sees_clients(&self, caller: &Caller) -> bool {
+        // A command on a member's machine has that member's identity, and can read its access log anyway.
+        let is_member =
+            matches!(&caller.who, Who::Certificate(peer) if caller.is_peer && peer.role.is_member());
+        is_member || self.allows(caller, Permission::Pictures, None)
+    }
+
     /// The methods that change something, or show what others sent, and that a caller may call.
     pub fn changes_of(&self, caller: &Caller) -> Vec<&'static str> {
         let allowed = OFFERED.into_iter().filter(|permission| self.allows(caller, *permission, None));

@@ -168,7 +168,12 @@ impl Capacity {
         }
         by_address.insert(from, of_address + 1);
         self.gauges.connections.inc();
-        Ok(Connection { capacity: Arc::clone(self), from })
+        Ok(Connection { capacity: Arc::clone(self), from: Some(from) })
+    }
+
+    /// Returns a permit beyond the limits, for a health check. The caller bounds their number and their time.
+    pub fn connect_probe(self: &Arc<Self>) -> Connection {
+        Connection { capacity: Arc::clone(self), from: None }
     }
 
     fn disconnect(&self, from: u128) {
@@ -205,11 +210,14 @@ impl Drop for Permit {
 /// The permit for one connection, released when dropped.
 pub struct Connection {
     capacity: Arc<Capacity>,
-    from: u128,
+    /// `None` if it is not counted.
+    from: Option<u128>,
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.capacity.disconnect(self.from);
+        if let Some(from) = self.from {
+            self.capacity.disconnect(from);
+        }
     }
 }

@@ -25,8 +25,10 @@ use crate::{
     cluster::{Check, Cluster, timeouts::Timeouts},
     config::{GatewayConfig, LiveConfig},
     dispatch::conversation::Conversations,
+    flight::attempts::NodeNames,
     routing::Routing,
     telemetry::{
+        access_log::AccessLog,
         metrics::{Metrics, RequestCounts},
         observe::Observers,
         recent::Recent,
@@ -64,6 +66,8 @@ pub struct Shared {
     pub tracer: Arc<Tracer>,
     /// The last requests, which the web UI shows.
     pub recent: Recent,
+    pub access_log: AccessLog,
+    pub names: Arc<NodeNames>,
     /// Whoever keeps or watches predictions.
     pub observers: Observers,
     pub virtual_ip: VirtualIp,
@@ -96,6 +100,8 @@ impl Shared {
             conversations: Conversations::default(),
             turns: Turns::default(),
             recent: Recent::default(),
+            access_log: AccessLog::default(),
+            names: Arc::default(),
             observers: Observers::default(),
             virtual_ip: VirtualIp::default(),
             reloading: Mutex::default(),

@@ -335,7 +335,11 @@ impl Generation {
     /// Returns who writes it, and the attempts until its first token.
     pub fn flight(&self) -> Flight {
         let (node, attempts) = self.stream.worker();
-        Flight::failed(Some(node), attempts).with_source(self.source.clone())
+        let failed = match &self.stream {
+            TokenStream::Node(stream) => self.shared.names.attempts(&stream.failures),
+            TokenStream::Upstream(..) => None,
+        };
+        Flight::failed(Some(node), attempts).after(failed).with_source(self.source.clone())
     }
 
     /// Returns what the node left out of the prompt.

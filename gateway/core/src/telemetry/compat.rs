@@ -94,6 +94,7 @@ impl From<Record> for RequestRecord {
             code: record.code,
             message: record.message,
             kept: record.kept,
+            ..Self::default()
         }
     }
 }

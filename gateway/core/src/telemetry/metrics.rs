@@ -41,7 +41,7 @@ pub use requests::RequestCounts;
 
 use crate::{
     admission::{capacity::CapacityGauges, rejections},
-    cluster::{MembershipReport, TrustReport},
+    cluster::{GatewayLoad, MembershipReport, TrustReport},
 };
 
 /// The media type of [`Metrics::text`].
@@ -158,6 +158,14 @@ impl Metrics {
     /// has that model.
     pub fn responded(&self, model: &str, route: &'static str, status: u16, exists: impl FnOnce() -> bool) {
         self.requests.count(model, route, status, exists);
+    }
+
+    /// Returns this gateway's load, for the web UI of any gateway.
+    pub fn load(&self) -> GatewayLoad {
+        GatewayLoad {
+            inferences: self.attempts.get().saturating_sub(self.failovers.get()),
+            in_flight: self.capacity.in_flight.get(),
+        }
     }
 
     /// Returns the requests of each model by route.

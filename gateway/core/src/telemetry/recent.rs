@@ -1,27 +1,38 @@
 //! Recent requests and errors, and optionally their images.
 //!
 //! A busy gateway answers thousands of requests a second, which nobody reads: of good ones only some are written down.
+//! Each [`RequestKind`] has its own list, and a full list drops a record of whichever cause has the most.
+
+mod record;
 
 use std::{
-    collections::VecDeque,
+    cmp::Reverse,
+    collections::{BTreeMap, VecDeque},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
-use http::StatusCode;
-use lineside_wire::{Fault, NodeId};
-use schemars::JsonSchema;
-use serde::Serialize;
-use tokio::time::Instant;
 
 pub use super::compat::Record;
-use crate::{
-    errors::{self, Rejection},
-    flight::{Flight, source::Source},
-};
+pub use record::{RequestClient, RequestKind, RequestOutcome, RequestRecord};
+
+/// A shorter request is never slow.
+pub(crate) const SLOW_MIN: Duration = Duration::from_millis(100);
+
+/// A request is slow if it takes this many times the median of its model's last [`USUAL_OF`] records.
+const SLOW_FACTOR: u64 = 3;
+const USUAL_OF: usize = 20;
+
+/// The time from which a model's first request is slow.
+const FIRST_SLOW_US: u64 = 1_000_000;
+
+/// Unusual requests are hashed into this many quotas, so that a flood uses up only its own.
+const QUOTAS: usize = 61;
 
 /// Requests of each list: as many as somebody reads.
 const RECORDS_MAX: usize = 100;
@@ -29,78 +40,11 @@ const RECORDS_MAX: usize = 100;
 /// Good requests that are written down in a second.
 const GOOD_PER_SECOND: u32 = 10;
 
-/// Failed ones. A flood of errors says the same many times, and must not cost more than serving it did.
+/// Others, per quota. A flood of errors says the same many times, and must not cost more than serving it did.
 const FAILED_PER_SECOND: u32 = 100;
 
 /// All pictures together, in bytes: a few hundred as cameras of a line send them.
 const PICTURES_BYTES_MAX: usize = 64 << 20;
-
-/// One request and what became of it.
-#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
-#[non_exhaustive]
-pub struct RequestRecord {
-    /// Greater than that of every request before it, over a restart, too.
-    pub number: u64,
-    /// Its `X-Request-Id`; behind it the id of the message, where one connection has many.
-    pub id: String,
-    /// When it was answered, in milliseconds since 1970.
-    pub at: u64,
-    /// What was asked for, as the metrics name it.
-    pub route: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub model: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeId>,
-    /// Who answered, if the model has a route.
-    #[serde(flatten)]
-    pub source: Option<Arc<Source>>,
-    /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("enum" = ["ok", "nok", "unsure"]))]
-    pub verdict: Option<&'static str>,
-    pub attempts: u8,
-    pub queue_us: u64,
-    pub run_us: u64,
-    pub total_us: u64,
-    pub status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub code: Option<&'static str>,
-    /// Why it failed. It may repeat what was sent, so not everybody sees it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-    /// Whether its picture is there.
-    pub kept: bool,
-}
-
-impl RequestRecord {
-    /// A request that was answered now, by its id, its route and its arrival.
-    pub fn new(
-        now_ms: u64,
-        (id, route, arrived): (String, &'static str, Instant),
-        model: Option<String>,
-        flight: Option<&Flight>,
-        ended: &RequestOutcome<'_>,
-    ) -> Self {
-        Self {
-            number: 0,
-            id,
-            at: now_ms,
-            route,
-            model,
-            node: flight.and_then(|flight| flight.node),
-            source: flight.and_then(|flight| flight.source.clone()),
-            verdict: flight.and_then(|flight| flight.verdict),
-            attempts: flight.map_or(0, |flight| flight.attempts),
-            queue_us: flight.map_or(0, |flight| flight.queue_us),
-            run_us: flight.map_or(0, |flight| flight.run_us),
-            total_us: u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX),
-            status: ended.status,
-            code: ended.code,
-            message: ended.message.map(str::to_owned),
-            kept: false,
-        }
-    }
-}
 
 /// A picture as it came, with the response to it.
 #[derive(Clone, Debug)]
@@ -116,7 +60,7 @@ pub struct KeptImage {
 pub struct Recent {
     /// Requests that may still be written down before the next refill.
     good: AtomicU32,
-    failed: AtomicU32,
+    unusual: [AtomicU32; QUOTAS],
     lists: Mutex<Lists>,
 }
 
@@ -124,15 +68,53 @@ pub struct Recent {
 struct Lists {
     /// The number of the latest record.
     latest: u64,
-    good: VecDeque<RequestRecord>,
-    failed: VecDeque<RequestRecord>,
+    /// For each kind, the records with the hashes of their causes, the latest first.
+    by_kind: [VecDeque<(u64, RequestRecord)>; 5],
     pictures: VecDeque<KeptImage>,
+}
+
+impl Lists {
+    /// Returns the records for which `is_wanted` holds, the latest first.
+    fn select(&self, is_wanted: impl Fn(&RequestRecord) -> bool) -> Vec<&RequestRecord> {
+        let mut records: Vec<_> =
+            self.by_kind.iter().flatten().map(|(_, record)| record).filter(|one| is_wanted(one)).collect();
+        records.sort_by_key(|record| Reverse(record.number));
+        records
+    }
+
+    fn is_slow(&self, record: &RequestRecord) -> bool {
+        if Duration::from_micros(record.total_us) < SLOW_MIN {
+            return false;
+        }
+        // Slow ones count too, so that a model's new speed becomes its usual one.
+        let alike = self.select(|other| {
+            other.model == record.model && matches!(other.kind, RequestKind::Ok | RequestKind::Slow)
+        });
+        let mut times: Vec<_> = alike.iter().take(USUAL_OF).map(|other| other.total_us).collect();
+        times.sort_unstable();
+        record.total_us >= times.get(times.len() / 2).map_or(FIRST_SLOW_US, |median| SLOW_FACTOR * median)
+    }
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
+
+fn take_one(quota: &AtomicU32) -> bool {
+    quota.load(Relaxed) > 0 && quota.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+}
+
+/// Drops the oldest record of the most frequent cause.
+fn evict(list: &mut VecDeque<(u64, RequestRecord)>) {
+    let mut counts = BTreeMap::<u64, usize>::new();
+    list.iter().for_each(|(cause, _)| *counts.entry(*cause).or_default() += 1);
+    list.remove((0..list.len()).max_by_key(|index| counts[&list[*index].0]).unwrap_or_default());
 }
 
 impl Default for Recent {
     fn default() -> Self {
         let good = AtomicU32::new(GOOD_PER_SECOND);
-        Self { good, failed: AtomicU32::new(FAILED_PER_SECOND), lists: Mutex::default() }
+        Self { good, unusual: [const { AtomicU32::new(FAILED_PER_SECOND) }; QUOTAS], lists: Mutex::default() }
     }
 }
 
@@ -143,23 +125,43 @@ impl Recent {
 
     /// Whether a request is to be written down. Costs a look at a number where enough were.
     pub fn wants(&self, is_good: bool) -> bool {
-        let left = if is_good { &self.good } else { &self.failed };
-        left.load(Relaxed) > 0 && left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        if is_good { take_one(&self.good) } else { self.wants_unusual(()) }
+    }
+
+    /// The same for a request that is slow, retried or unsuccessful. Those with one `cause` share a quota.
+    pub(crate) fn wants_unusual(&self, cause: impl Hash) -> bool {
+        take_one(&self.unusual[hash_of(cause) as usize % QUOTAS])
     }
 
     /// Lets further ones be written down, after so many seconds.
     pub fn refill(&self, seconds: u32) {
         self.good.store(GOOD_PER_SECOND.saturating_mul(seconds), Relaxed);
-        self.failed.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed);
+        self.unusual.iter().for_each(|quota| quota.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed));
     }
 
     pub fn push(&self, record: RequestRecord) {
         let mut lists = self.lists();
         lists.latest = record.at.max(lists.latest + 1);
-        let record = RequestRecord { number: lists.latest, ..record };
-        let list = if record.status < 400 { &mut lists.good } else { &mut lists.failed };
-        list.push_front(record);
-        list.truncate(RECORDS_MAX);
+        let kind = match record.kind {
+            // A released `Record` has no kind.
+            RequestKind::Ok if record.status >= 400 => RequestKind::Failed,
+            RequestKind::Ok if lists.is_slow(&record) => RequestKind::Slow,
+            kind => kind,
+        };
+        // A client can invent any number of models, and be rejected for each.
+        let model = record.model.as_ref().filter(|_| kind != RequestKind::Rejected);
+        let failure = record
+            .failed_attempts
+            .as_ref()
+            .and_then(|failed| failed.first())
+            .map(|first| (first.node, first.outcome));
+        let cause = hash_of((&record.client, record.code, model, failure));
+        let record = RequestRecord { number: lists.latest, kind, ..record };
+        let list = &mut lists.by_kind[kind as usize];
+        list.push_front((cause, record));
+        if list.len() > RECORDS_MAX {
+            evict(list);
+        }
     }
 
     /// Keeps a picture, and of all no more than `max`.
@@ -184,11 +186,9 @@ impl Recent {
     pub fn since(&self, after: u64) -> (Vec<RequestRecord>, Vec<RequestRecord>) {
         let lists = self.lists();
         let is_kept = |record: &RequestRecord| lists.pictures.iter().any(|picture| picture.id == record.id);
-        let shown = |list: &VecDeque<RequestRecord>| {
-            let new = list.iter().take_while(|record| after < record.number);
-            new.map(|record| RequestRecord { kept: is_kept(record), ..record.clone() }).collect()
-        };
-        (shown(&lists.good), shown(&lists.failed))
+        let new = lists.select(|record| after < record.number).into_iter();
+        new.map(|record| RequestRecord { kept: is_kept(record), ..record.clone() })
+            .partition(|record| record.status < 400)
     }
 
     /// Finds the latest visible image with this request id. Clients choose the ids, so several can have the same.
@@ -197,36 +197,13 @@ impl Recent {
     }
 }
 
-/// What became of a request, in the words of HTTP whatever its protocol.
-pub struct RequestOutcome<'a> {
-    pub status: u16,
-    pub code: Option<&'static str>,
-    pub message: Option<&'a str>,
-}
-
-impl RequestOutcome<'_> {
-    pub const fn well(status: StatusCode) -> Self {
-        Self { status: status.as_u16(), code: None, message: None }
-    }
-}
-
-impl<'a> From<&'a Fault> for RequestOutcome<'a> {
-    fn from(fault: &'a Fault) -> Self {
-        let status = errors::status(fault.code).as_u16();
-        Self { status, code: Some(fault.code.name()), message: Some(&fault.message) }
-    }
-}
-
-impl<'a> From<&'a Rejection> for RequestOutcome<'a> {
-    fn from(rejection: &'a Rejection) -> Self {
-        let status = rejection.status.as_u16();
-        Self { status, code: Some(rejection.name()), message: Some(rejection.message()) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use lineside_wire::{Fault, NodeId};
+    use tokio::time::Instant;
+
     use super::*;
+    use crate::flight::Flight;
 
     fn record(id: usize, status: u16) -> RequestRecord {
         RequestRecord { id: id.to_string(), route: "predict", status, ..RequestRecord::default() }
@@ -239,6 +216,40 @@ mod tests {
         (0..1_000).for_each(|id| recent.push(record(id, 200)));
         let (good, failed) = recent.since(0);
         assert_eq!((good.len(), failed.len(), good[0].id.as_str()), (RECORDS_MAX, 1, "999"));
+    }
+
+    #[test]
+    fn a_flood_pushes_out_neither_another_kind_nor_another_client() {
+        let recent = Recent::default();
+        let push = |id, status, kind, name: &str| {
+            let client = Some(RequestClient { name: Some(name.to_owned()), ..RequestClient::default() });
+            recent.push(RequestRecord { kind, client, model: Some(format!("m{id}")), ..record(id, status) });
+        };
+        push(0, 200, RequestKind::Retried, "printer");
+        push(1, 502, RequestKind::Failed, "printer");
+        push(2, 429, RequestKind::Rejected, "scanner");
+        for id in 3..1_000 {
+            push(id, 429, RequestKind::Rejected, "printer");
+            push(id, 200, RequestKind::Ok, "printer");
+        }
+        let (good, failed) = recent.since(0);
+        let oldest = [&good[RECORDS_MAX..], &failed[RECORDS_MAX - 1..]].concat();
+        assert_eq!(Vec::from_iter(oldest.iter().map(|record| &record.id)), ["0", "2", "1"]);
+    }
+
+    #[test]
+    fn a_request_is_slow_beside_those_of_its_own_model() {
+        let recent = Recent::default();
+        let is_slow = |model: &str, ms: u64| {
+            recent.push(RequestRecord {
+                model: Some(model.to_owned()),
+                total_us: ms * 1000,
+                ..record(0, 200)
+            });
+            recent.since(0).0[0].kind == RequestKind::Slow
+        };
+        assert_eq!([1, 1, 99, 100].map(|ms| is_slow("add", ms)), [false, false, false, true]);
+        assert_eq!([2000, 2000, 5000, 6000].map(|ms| is_slow("talk", ms)), [true, false, false, true]);
     }
 
     #[test]

@@ -39,7 +39,9 @@ impl Params for EncodedParams<'_> {
 pub(super) fn list_requests(request: Request<'_>) -> Response<'_> {
     Box::pin(async move {
         let After { after } = request.params.read()?;
-        Ok(answer_query(request.shard, &Query::Requests(after)))
+        let lists = answer_query(request.shard, &Query::Requests(after));
+        // Ids and addresses are then texts in MessagePack too.
+        Ok(RpcResult::Scoped(serde_json::json!(lists.seen_by(&request.shard.shared, request.caller))))
     })
 }
 

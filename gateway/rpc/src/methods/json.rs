@@ -22,7 +22,6 @@ use lineside_gateway_core::{
     inference::{Envelope, IgnoredFields, Inference},
     request_context::RequestContext,
     request_log::LoggedRequest,
-    telemetry::recent::RequestOutcome,
     transport::{base_url::BaseUrl, body::Reservation, headers, response::HttpResponse, upload::UploadTimes},
     worker_pool,
 };
@@ -102,8 +101,8 @@ pub(crate) struct RpcContext<'a> {
     upload: UploadTimes,
     /// The `X-Request-Id` of the request, or of the one that became the connection.
     pub id: String,
-    /// Whether each inference is written down by itself: that of a single request is its own.
-    is_logged: bool,
+    /// Whether each inference has an id and a span of its own. A single call has those of its request.
+    is_one_of_many: bool,
     /// The time that the request's head names.
     pub timeout: Option<Duration>,
     pub traceparent: Option<String>,
@@ -144,7 +143,7 @@ impl<'a> RpcContext<'a> {
             arrived,
             upload: UploadTimes::default(),
             id: String::new(),
-            is_logged: wire == Wire::Socket || entries > 1,
+            is_one_of_many: wire == Wire::Socket || entries > 1,
             timeout: None,
             traceparent: None,
             affinity: None,
@@ -176,6 +175,7 @@ impl<'a> RpcContext<'a> {
 
     /// Logs the attempts of a failed inference, and returns its fault.
     pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Fault {
+        logged.failed(&error);
         error.flight().into_iter().for_each(|flight| self.record(logged, flight));
         error.fault
     }
@@ -227,7 +227,7 @@ impl RpcContext<'_> {
         let row = if self.paid.swap(false, Ordering::Relaxed) {
             return self.run(table::lookup(&call.method, self.wire)?, &call).await;
         } else {
-            self.shard.charge(self.caller, Cost::ONE)?;
+            self.shard.admit(self.caller, Cost::ONE, || self.logged(&call))?;
             table::lookup(&call.method, self.wire)?
         };
         let _permit = self.shard.shared.capacity.enter(self.caller.charged)?;
@@ -295,22 +295,16 @@ impl RpcContext<'_> {
         self.held(json, room)
     }
 
-    fn logged(&self, call: &Call<'_>) -> LoggedRequest {
+    pub(crate) fn logged(&self, call: &Call<'_>) -> LoggedRequest {
         let own = call.id.map_or("", |id| id.get()).trim_matches('"');
         let own: String = own.chars().take(ID_CHARS_MAX).collect();
         let route = if self.wire == Wire::Socket { endpoints::RPC_SOCKET } else { endpoints::RPC };
-        LoggedRequest::new(format!("{}/{own}", self.id), route, self.arrived)
+        let id = if self.is_one_of_many { format!("{}/{own}", self.id) } else { self.id.clone() };
+        LoggedRequest::new(id, route, self.arrived).by(self.caller)
     }
 
     fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
-        if self.is_logged {
-            logged.end_as(&self.shard.shared, outcome.as_ref());
-        } else {
-            // The HTTP request is written down instead, but it has status 200 and names no model.
-            let ended =
-                outcome.as_ref().map_or_else(RequestOutcome::from, |_| RequestOutcome::well(StatusCode::OK));
-            logged.count(&self.shard.shared, &ended);
-        }
+        logged.end_as(&self.shard.shared, outcome.as_ref());
         outcome
     }
 
@@ -323,7 +317,7 @@ impl RpcContext<'_> {
     ) -> Inference<'_> {
         let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
         let traceparent =
-            if self.is_logged { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
+            if self.is_one_of_many { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
         let envelope = Envelope {
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             // Every call has one, whatever its method.

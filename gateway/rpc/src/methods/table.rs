@@ -414,17 +414,14 @@ const TABLE: &[MethodSpec] = &[
             "Makes a station's standby the active member, between two parts.",
         )
     },
-    MethodSpec {
-        wires: JSON,
-        ..handled_by(
-            handlers::list_requests,
-            gateway_method::REQUESTS_LIST,
-            Some(Permission::Statistics),
-            &[optional("after", "Count", "Only requests after the one with this number.")],
-            "RequestsResult",
-            "Lists this gateway's recent requests and errors.",
-        )
-    },
+    handled_by(
+        handlers::list_requests,
+        gateway_method::REQUESTS_LIST,
+        Some(Permission::Statistics),
+        &[optional("after", "Count", "Only requests after the one with this number.")],
+        "RequestsResult",
+        "Lists this gateway's recent requests and errors.",
+    ),
     MethodSpec {
         wires: JSON,
         ..row(

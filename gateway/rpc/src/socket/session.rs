@@ -15,6 +15,8 @@ use lineside_gateway_core::{
         auth::{Caller, Origin},
         limit::Cost,
     },
+    endpoints,
+    request_log::LoggedRequest,
     transport::body::Reservation,
 };
 use lineside_gateway_jobs::feed::Feed;
@@ -123,7 +125,8 @@ impl Session {
             (*timeout, traceparent.clone(), affinity.clone());
         context.id.clone_from(&self.asking.id);
         context.items = Some(self.outbox.clone());
-        let refused = shard.charge(&caller, Cost::of_bytes(bytes)).err();
+        let logged = || LoggedRequest::new(context.id.clone(), endpoints::RPC_SOCKET, context.arrived);
+        let refused = shard.admit(&caller, Cost::of_bytes(bytes), logged).err();
         let watches = Mutex::default();
         let retry_after = || shard.shared.limits.retry_after(&caller);
         let answered = document
@@ -210,7 +213,7 @@ impl Session {
     /// Opens a subscription, whose news begin after the answer.
     fn subscribe(&self, context: &RpcContext<'_>, watches: &Mutex<Vec<Watch>>, call: &Call<'_>) -> Outcome {
         let RpcContext { shard, caller, .. } = context;
-        shard.charge(caller, Cost::ONE)?;
+        shard.admit(caller, Cost::ONE, || context.logged(call))?;
         let row = table::lookup(&call.method, Wire::Socket)?;
         row.authorize(&shard.shared, caller)?;
         let subject = match row.name {

@@ -31,10 +31,15 @@ impl ResourceMeter {
                     let used = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize);
                     Usage { used, total: used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)) }
                 });
+                let cgroup = lineside_disk::cgroup::memory()
+                    .map(|cgroup| Usage { used: cgroup.used, total: cgroup.limit });
                 Ok(Resources {
                     cores: cores(&stat),
                     cpu: cpu(&stat),
-                    memory: memory(&text("/proc/meminfo")),
+                    memory: memory(&text("/proc/meminfo"))
+                        .into_iter()
+                        .chain(cgroup)
+                        .min_by_key(|usage| usage.total),
                     disk,
                 })
             };

@@ -18,7 +18,9 @@ use lineside_certs::Credentials;
 use lineside_discovery::{ClusterView, Counters, Discovery, Member};
 use lineside_gateway::MembershipReport;
 use lineside_mesh::{AddressBook, Destination, LinkReport, Mesh};
-use lineside_wire::{ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, NodeId, Standing, shorten_members};
+use lineside_wire::{
+    ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, ModelInfo, NodeId, Standing, shorten_members,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -85,6 +87,8 @@ struct Snapshot {
     view: Arc<ClusterView>,
     corrected: StandingOverrides,
     roster: Arc<Roster>,
+    /// Those of the roster, and of the members that are still awaited.
+    models: Arc<[ModelInfo]>,
 }
 
 impl ClusterState {
@@ -96,8 +100,9 @@ impl ClusterState {
     ) -> Arc<Self> {
         let corrected = StandingOverrides::new();
         let roster = Arc::new(roster(&view, &corrected, &context));
+        let whole = with_awaited(&roster, &context);
         let cluster_state = Self {
-            now: ArcSwap::from_pointee(Snapshot { view, corrected, roster }),
+            now: ArcSwap::from_pointee(Snapshot { view, corrected, roster, models: whole.shared_models() }),
             changed: watch::Sender::new(()),
             balancer,
             disagreements: Mutex::default(),
@@ -105,7 +110,7 @@ impl ClusterState {
             is_complete: AtomicBool::new(false),
             context,
         };
-        cluster_state.inform(&cluster_state.roster());
+        cluster_state.inform(&whole);
         Arc::new(cluster_state)
     }
 
@@ -131,8 +136,9 @@ impl ClusterState {
         let corrected = self.judge(&view);
         let roster = Arc::new(roster(&view, &corrected, &self.context));
         // The balancer first: whoever reads here that a node serves a model can send it calls.
-        self.inform(&roster);
-        self.now.store(Arc::new(Snapshot { view, corrected, roster }));
+        let whole = with_awaited(&roster, &self.context);
+        self.inform(&whole);
+        self.now.store(Arc::new(Snapshot { view, corrected, roster, models: whole.shared_models() }));
         self.changed.send_replace(());
     }
 
@@ -196,6 +202,16 @@ impl ClusterState {
     /// Models and numbers; times since members were seen are those of its making.
     pub fn roster(&self) -> Arc<Roster> {
         Arc::clone(&self.now.load().roster)
+    }
+
+    /// Returns the cluster's models. Those of a member that has not returned since this one's start are unavailable.
+    pub fn models(&self) -> Arc<[ModelInfo]> {
+        Arc::clone(&self.now.load().models)
+    }
+
+    /// Returns whether this is a member of the previous run, which may not be listed yet.
+    pub fn awaits(&self, node: NodeId) -> bool {
+        self.discovery().is_some_and(|discovery| discovery.awaited().iter().any(|member| member.node == node))
     }
 
     /// Whether the trust list has revoked this id, be it listed or not.
@@ -274,6 +290,24 @@ fn rejected(counters: &Counters) -> Vec<(&'static str, u64)> {
         ("too_many_members", gossip.over_limit),
         ("contested_life", gossip.renewals_refused),
     ]
+}
+
+/// Adds the members of the previous run that have not been heard yet, as down. Only requests see them so: a standby or a
+/// job must not be taken over from a member that has had no time to respond.
+fn with_awaited(roster: &Arc<Roster>, context: &ClusterContext) -> Arc<Roster> {
+    let is_heard = |node| roster.rows().iter().any(|row| row.node == node && row.member.is_some());
+    let awaited = context.discovery.iter().flat_map(Discovery::awaited);
+    let mut awaited =
+        awaited.filter(|member| !is_heard(member.node) && !(context.revoked)(member.node)).peekable();
+    if awaited.peek().is_none() {
+        return Arc::clone(roster);
+    }
+    let mut list = roster.members(&BTreeMap::new());
+    list.members.extend(awaited.map(|member| MemberRow {
+        member: Some(member.clone()),
+        ..MemberRow::new(member.node, member.address, Standing::Down)
+    }));
+    Arc::new(Roster::new(list))
 }
 
 fn roster(view: &ClusterView, corrected: &StandingOverrides, context: &ClusterContext) -> Roster {

@@ -268,8 +268,12 @@ impl Catalog {
             conflicts: &plan.conflicts,
             name_of: &name_of,
         };
-        let (problem, diagnostics) =
+        let (problem, mut diagnostics) =
             (differences.conflict(), differences.diagnostics(&mut self.records.files));
+        // All members find the same, so one reports it.
+        if situation.is_synced && members.iter().all(|member| !member.is_present || self.own <= member.node) {
+            diagnostics.extend(differences.without_replica());
+        }
         let late = self.late_rollouts.waiting(&roster, self.own, &copies, &models);
         copies.retain(|copy| !plan.discard.contains(copy));
         let desired = self.publish();

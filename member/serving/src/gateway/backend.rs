@@ -17,8 +17,8 @@ use lineside_balancer::{
 };
 use lineside_diagnosis::{ClusterDiagnostic, IntendedReasons};
 use lineside_gateway::{
-    Administration, Change, Check, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
-    MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
+    Administration, Change, Check, GatewayLoad, InferenceBackend, Invitation, JobBackend, LogControl,
+    Membership, MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
     management::Management,
 };
 use lineside_member_control::{
@@ -144,7 +144,7 @@ impl InferenceBackend for ClusterBackend {
 
 impl ModelRegistry for ClusterBackend {
     fn models(&self) -> Arc<[ModelInfo]> {
-        self.cluster_state.roster().shared_models()
+        self.cluster_state.models()
     }
 
     fn describe(&self, params: ModelParams, deadline: Instant) -> BoxFuture<'_, Option<ModelInfo>> {
@@ -250,6 +250,14 @@ impl Telemetry for ClusterBackend {
 
     fn trust(&self) -> Option<TrustReport> {
         Some(self.trust.report())
+    }
+
+    fn gateway_loads(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayLoad)>> {
+        Box::pin(async move {
+            let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
+            let loads = self.ask_all(&others, lineside_certs::roles::GATEWAY_LOAD, &Empty {}, deadline).await;
+            others.iter().zip(loads).filter_map(|(other, load)| Some((other.to.node, load.ok()?))).collect()
+        })
     }
 
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
@@ -383,7 +391,7 @@ impl ClusterBackend {
         };
         let roster = self.cluster_state.roster();
         let Some(row) = roster.rows().iter().find(|row| row.node == member) else {
-            if !self.is_complete() {
+            if !self.is_complete() || self.cluster_state.awaits(member) {
                 return Err(off("a member that this gateway has not discovered yet", "cannot be reached"));
             }
             let text = format!(

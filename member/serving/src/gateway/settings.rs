@@ -13,7 +13,11 @@ pub fn gateway_config(config: &Config, with_models: bool) -> GatewayConfig {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
     let usual = if with_models { 1 } else { cores.min(SHARDS_MAX) };
     let usual = u32::try_from(usual).ok().and_then(NonZeroU32::new);
+    // With more, a burst of uploads would get the process killed instead of a 503.
+    let half_of_cgroup =
+        lineside_disk::cgroup::memory().and_then(|cgroup| usize::try_from(cgroup.limit / 2).ok());
     GatewayConfig {
+        bodies_bytes_max: config.gateway.bodies_bytes_max.min(half_of_cgroup.unwrap_or(usize::MAX)),
         shards: config.gateway.shards.or(usual),
         drain_max: config.member.drain_within,
         ..config.gateway.clone()

@@ -156,6 +156,7 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
     let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
+    services.shared.names.follow(Arc::clone(&balancer));
     crate::quality::observe_requests(&services.shared, config);
     let server =
         GatewayServer::bind_shared(Arc::clone(&services), cluster).map_err(|error| not_serving(&error))?;

@@ -39,7 +39,7 @@ use lineside_mesh::{Incoming, Served, Service};
 use lineside_node::NodeService;
 use lineside_wire::{
     CallContext, Empty, Enrolled, Fault, FaultCode, Health, PayloadBuilder, StatisticsResult, decode_part,
-    method,
+    gateway_method, method,
 };
 use tokio_util::task::TaskTracker;
 
@@ -144,7 +144,12 @@ impl Service for MemberService {
             roles::STATIONS_FORWARD | roles::STATIONS_CAMERA | roles::STATIONS_SWITCH => {
                 self.by_stations(call)
             }
+            roles::GATEWAY_LOAD => match self.gateway.get() {
+                Some(gateway) => answer(call, &gateway.shared().metrics.load()),
+                None => self.by_gateway_only(call),
+            },
             method::GATEWAY_ACTIVITY
+            | gateway_method::REQUESTS_LIST
             | method::UPSTREAMS_LIST
             | method::UPSTREAMS_CHECK
             | roles::STATIONS_LIST
@@ -388,7 +393,7 @@ impl MemberService {
         match decode_part::<String>(&call.params) {
             Ok(text) => {
                 let mark: String = text.chars().filter(|c| !c.is_control()).take(LOG_CHARS_MAX).collect();
-                tracing::info!(from = %call.peer.node, role = %call.peer.role, mark, "log marker from a peer");
+                tracing::info!(from = %call.peer.node, name = call.peer.name, role = %call.peer.role, mark, "log marker from a peer");
                 answer(call, &Empty {})
             }
             Err(fault) => refuse(call, &fault),

@@ -1,0 +1,19 @@
+//! A member that is alone beside another cluster, as after a first start without a token. Pure.
+
+use std::net::SocketAddr;
+
+use lineside_wire::{MemberState, Role};
+
+/// Says how `own` joins the cluster at `address`. `data_dir_flag` names an empty directory.
+pub(super) fn advice(own: &MemberState, address: SocketAddr, data_dir_flag: &str) -> String {
+    let command = match (own.role, own.gateway) {
+        (Role::Node, true) => "up",
+        (Role::Node, false) => "node",
+        _ => "gateway",
+    };
+    format!(
+        "it is alone, and sees another cluster at {address}. To join that one, run `lineside token create` on its CA \
+         host, stop this member, and run `lineside {command} --join TOKEN{data_dir_flag}` with its other flags. To \
+         stay alone, set member.mdns = false"
+    )
+}

@@ -1,0 +1,94 @@
+//! Finds free ports for a joining member whose default ports are taken, as by another member on the same machine.
+
+use std::{
+    io::{self, ErrorKind},
+    net::{SocketAddr, TcpListener, UdpSocket},
+};
+
+use lineside_member_control::{
+    data_dir::{JOINED_FILE, state_directory},
+    error::{FailureKind, MemberError, OrFail as _},
+    roles::Roles,
+};
+
+use crate::config::{Config, Origin, PORTS_FILE, Settings};
+
+/// The ports above the default that are tried.
+const RANGE: u16 = 500;
+
+/// The longest name of a member.
+const NAME_CHARS_MAX: usize = 48;
+
+const MEMBERS_KEY: &str = "member.listen";
+
+/// The settings that were moved to free ports.
+#[derive(Default)]
+pub(super) struct MovedPorts(Vec<(&'static str, SocketAddr)>);
+
+impl MovedPorts {
+    /// Changes the ports in `settings` that nobody has set and that are taken.
+    pub(super) fn find(settings: &mut Settings, roles: Roles, has_token: bool) -> Self {
+        let (state, mut moved) = (state_directory(&settings.config), Self::default());
+        // A founder beside another member is usually a mistake. And after the first start, others know the ports.
+        if state.join("epoch").exists() || !(has_token || state.join(JOINED_FILE).exists()) {
+            return moved;
+        }
+        if *settings.origin(MEMBERS_KEY) == Origin::Default {
+            moved.move_if_taken(MEMBERS_KEY, &mut settings.config.member.listen, UdpSocket::bind);
+        }
+        if roles.gateway && *settings.origin("gateway.http") == Origin::Default {
+            moved.move_if_taken("gateway.http", &mut settings.config.gateway.http, TcpListener::bind);
+        }
+        moved
+    }
+
+    fn move_if_taken<S>(
+        &mut self,
+        key: &'static str,
+        address: &mut SocketAddr,
+        bind: fn(SocketAddr) -> io::Result<S>,
+    ) {
+        let usual = *address;
+        if !bind(usual).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            return;
+        }
+        // Members that start at the same time begin their searches apart.
+        let first = (std::process::id() % u32::from(RANGE)) as u16;
+        let mut others =
+            (0..RANGE).map(|step| SocketAddr::new(usual.ip(), usual.port() + 1 + (first + step) % RANGE));
+        if let Some(free) = others.find(|other| bind(*other).is_ok()) {
+            *address = free;
+            self.0.push((key, free));
+        }
+    }
+
+    /// Returns the settings to join with. A further member on a machine adds its data directory to the host's name.
+    pub(super) fn with_own_name(&self, config: &Config) -> Config {
+        let mut named = config.clone();
+        if config.member.name.is_none() && self.0.iter().any(|(key, _)| *key == MEMBERS_KEY) {
+            let directory = config.data_dir().file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+            let suffix: String = directory.chars().filter(is_allowed).take(NAME_CHARS_MAX / 2).collect();
+            named.member.name =
+                Some(format!("{:.*}-{suffix}", NAME_CHARS_MAX - 1 - suffix.len(), config.name()));
+        }
+        named
+    }
+
+    /// Keeps the ports for later starts.
+    pub(super) fn store(&self, config: &Config) -> Result<(), MemberError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let (file, mut text) = (config.data_dir().join(PORTS_FILE), String::new());
+        for (setting, address) in &self.0 {
+            tracing::warn!(setting, %address, "the default port is taken: this member keeps another one");
+            text += &format!("{setting} = \"{address}\"\n");
+        }
+        lineside_disk::write_whole(&file, text.as_bytes(), lineside_disk::SECRET_MODE).or_fail(
+            FailureKind::Failed,
+            format!("cannot write {}", file.display()),
+            "free space, or choose another --data-dir",
+        )
+    }
+}
