@@ -147,12 +147,15 @@ impl<'a> RequestContext<'a> {
 
     /// Reads the body, unless the gateway is full anyway, and charges its bytes. Compressed ones are unpacked.
     pub fn body(&mut self) -> impl Future<Output = Result<(Bytes, Reservation), Rejection>> {
-        self.collect_body().map_ok(|(body, room)| (body.into_bytes(), room))
+        self.collect_observed(None).map_ok(|(body, room)| (body.into_bytes(), room))
     }
 
     /// Like [`Self::body`], for a route that may send the body as one element.
-    pub fn collect_body(&mut self) -> impl Future<Output = Result<(Collected, Reservation), Rejection>> {
-        self.collect_observed(None)
+    ///
+    /// # Errors
+    /// The gateway is full, or the body is too large, too slow or incomplete.
+    pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
+        self.collect_observed(None).await
     }
 
     /// Returns the body's length, if it is known and worth streaming to a node.
