@@ -126,6 +126,8 @@ fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
         !ROLES.contains("(method::ENROL_")
             && DOCUMENT.contains("`enrol.join` and `enrol.renew` are in no row")
     );
+    // The only one of that module which is also served over QUIC.
+    constants.insert("gateway_method::REQUESTS_LIST", lineside_wire::gateway_method::REQUESTS_LIST);
     assert_eq!(named, constants.values().copied().collect());
     for row in told {
         let (constant, _) = constants.iter().find(|(_, method)| **method == row[0]).unwrap();
