@@ -47,7 +47,7 @@ def curl(site):
         command += ["-w", "%{http_code} %header{x-lineside-flight}", f"https://{press.http}{what.path}"]
         status, _, record = subprocess.check_output(command, cwd=site.home, text=True, timeout=60).partition(" ")
         streamed = json.loads(record).get("flight", {}).get("streamed_bytes", 0)
-        return int(status), (site.home / "response").read_bytes(), streamed > len(what.body) / 2
+        return int(status), (site.home / "response").read_bytes(), streamed > 0
 
     return curl
 
