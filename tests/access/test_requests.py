@@ -104,7 +104,8 @@ def test_a_full_gateway_still_passes_its_own_machines_health_check(tmp_path):
         press.wait_until(lambda: press.fetch("/readyz"))
 
         def is_full():
-            upload = held.enter_context(socket.create_connection(tuple(press.http.split(":"))))
+            host, port = press.http.split(":")
+            upload = held.enter_context(socket.create_connection((host, int(port))))
             upload.sendall(f"POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99\r\n\r\n".encode())
             return [request(press.http, "GET", path).status for path in ("/v2", "/readyz", "/v2")] == [503, 200, 503]
 
