@@ -1,4 +1,4 @@
-//! The names of the methods that a gateway serves by JSON-RPC alone: no calls between members.
+//! The names of the methods that only a gateway serves.
 
 /// What the page shows, as it changes; over WebSocket.
 pub const GATEWAY_WATCH: &str = "gateway.watch";

@@ -197,7 +197,8 @@ fn planned_replicas(
         return Some((1, 1));
     }
     let mut copies = machines.iter().flat_map(|machine| &machine.shared.copies);
-    let copy = copies.find(|copy| copy.name == *name && copy.version == version && !copy.partial)?;
+    // A replica announces its `place` and `copies` only once it serves.
+    let copy = copies.find(|copy| copy.name == *name && copy.version == version && copy.serves)?;
     Some((place(copy, &machines).values().filter(|placement| placement.has()).count(), machines.len()))
 }
 
