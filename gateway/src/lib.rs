@@ -38,7 +38,7 @@ pub use lineside_gateway_core::{
         network::{InvalidNetwork, Network},
     },
     errors::status,
-    gateway::shared::Shared,
+    gateway::{shared::Shared, virtual_ip::VirtualIp},
     routing::report as upstream_report,
     telemetry::{access_log, metrics::RequestCounts, observe},
     time,

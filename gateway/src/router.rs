@@ -203,6 +203,12 @@ impl<'a> Exchange<'a> {
             }
         }
         if operation.is_free {
+            if operation.endpoint == Endpoint::Ready
+                && ProbeQuery::of(head.uri.query()).is_for_virtual_ip
+                && let Some(stations) = shard.services.stations()
+            {
+                stations.before_virtual_ip_check().await;
+            }
             return Ok(free(shard, operation, head, &self.state.id));
         }
         let config = shared.config();

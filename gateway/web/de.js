@@ -616,6 +616,8 @@ export default {
   modelExists: (name) => `Der Cluster hat ein Modell ${name}. Gehört es nicht dieser Station, lernen Sie unter einem anderen Namen ein.`,
   taughtOutdated: "Das Ergebnis im Entwurf wurde ersetzt oder gelöscht. Verwenden Sie das letzte, oder lernen Sie neu ein.",
   teachingInterrupted: "Ein Neustart hat das letzte Einlernen beendet. Starten Sie es erneut.",
+  imagesAt: (n, member) => `Bilder dieses Rezepts auf ${member}: ${n}. Um sie zu verwenden, dort einlernen:`,
+  imagesMaybeAt: (member) => `${member} hat vielleicht weitere Bilder dieses Rezepts, meldet sie aber nicht.`,
   unassignedImages: (n) => `Bilder aus der Zeit, bevor die Station Rezepte hatte: ${n}. Sie zeigen vielleicht ein anderes Produkt.`,
   useForRecipe: "Für dieses Rezept verwenden",
   correctedParts: (good, bad) => `Korrigierte Teile, die bei den Bildern fehlen: ${good} gute, ${bad} schlechte`,

@@ -655,6 +655,8 @@ const en = {
   modelExists: (/** @type {string} */ name) => `The cluster has a model ${name}. Unless it is this station's own, teach under another name.`,
   taughtOutdated: "The result in the draft was replaced or deleted. Use the latest one, or teach again.",
   teachingInterrupted: "A restart ended the last teaching run. Start it again.",
+  imagesAt: (/** @type {number} */ n, /** @type {string} */ member) => `Images of this recipe on ${member}: ${n}. To use them, teach there:`,
+  imagesMaybeAt: (/** @type {string} */ member) => `${member} may have further images of this recipe, but does not report them.`,
   unassignedImages: (/** @type {number} */ n) => `Images from before the station had recipes: ${n}. They may show another product.`,
   useForRecipe: "Use them for this recipe",
   correctedParts: (/** @type {number} */ good, /** @type {number} */ bad) => `Corrected parts that are not among the images: ${good} good, ${bad} bad`,

@@ -68,7 +68,15 @@ async function start(kind, wanted, step) {
 }
 
 /** What the recipe's images lack. @param {Setup} setup */
-export const offers = (setup) => [earlierImages(setup), setup.draft.name && may("records") && corrections(setup)];
+export const offers = (setup) => [earlierImages(setup), imagesElsewhere(setup), setup.draft.name && may("records") && corrections(setup)];
+
+/** Images stay at the gateway that collected them. @param {Setup} setup */
+function imagesElsewhere({ teaching }) {
+  /** @type {{member: string, http: string | null, images: number | null}[]} */
+  const others = teaching.data?.elsewhere ?? [];
+  const lines = others.map(({ member, http, images }) => h("p", null, images === null ? t.imagesMaybeAt(member) : t.imagesAt(images, member), " ", http && h("a", { href: `//${http}/${location.hash}` }, http)));
+  return lines.length > 0 && h("div", { key: "elsewhere", class: "panel" }, lines);
+}
 
 /** @param {Setup} setup */
 function earlierImages({ draft, set, teaching }) {

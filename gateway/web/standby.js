@@ -22,14 +22,14 @@ const readiness = ({ ready }) => (ready ? state("good", t.standbyReady) : state(
 export const pairLine = ({ member, active, standby }) => standby && (active ? [`${t.active}: ${member} · ${t.standby}: ${standby.member} `, readiness(standby)] : t.neitherActive(member, standby.member));
 
 /** @param {Station} station @param {import("./resource.js").Resource} list */
-export function standbyPanel({ name, member, running, active, standby, switches = [] }, list) {
+export function standbyPanel({ name, member, running, active, outdated, standby, switches = [] }, list) {
   if (!standby) return null;
   /** @param {{to: string, force?: boolean}} params */
   const change = (params) => () => call("stations.switch", { station: name, ...params }).finally(() => expire(list));
   // The ids name the members, so that a question that was open during a takeover does not turn into its opposite.
   const [planned, forced] = [`switch to ${standby.member}`, `without ${standby.member}`];
   const canSwitch = may("member.cordon") && active && standby.reason !== ABSENT;
-  const canForce = may("stations.manage") && running && standby.reason === ABSENT;
+  const canForce = may("stations.manage") && running && !outdated && standby.reason === ABSENT;
   const button = confirmButton(planned, t.switchTo(standby.member));
   // It stays one element when the members change places, and so gets the focus back.
   button.props.key = "switch";

@@ -25,7 +25,7 @@ const PARTS = 8;
  *   p99_ms?: number | null, p99_parts?: number,
  *   counts?: Record<string, number>, last?: any, camera?: any, plc?: any, signals?: any, image_limits?: any,
  *   image_report?: any, region?: number[] | null, missed_defects_unknown?: boolean,
- *   recipe_details?: Record<string, import("./recipes.js").Recipe>, active?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
+ *   recipe_details?: Record<string, import("./recipes.js").Recipe>, active?: boolean, outdated?: boolean, standby?: import("./standby.js").Standby, switches?: import("./standby.js").Switch[]}} Station
  */
 
 /** @type {{station?: string, isBusy?: boolean, error?: unknown}} */

@@ -612,6 +612,8 @@ export default {
   modelExists: (name) => `集群中已有模型 ${name}。若它不属于本工位，请换一个名称示教。`,
   taughtOutdated: "草稿中的结果已被替换或删除。请使用最新结果或重新示教。",
   teachingInterrupted: "上次示教因重启而中断，请重新开始。",
+  imagesAt: (n, member) => `${member} 上有此配方的 ${n} 张图像。如需使用，请在该机器上示教：`,
+  imagesMaybeAt: (member) => `${member} 上可能还有此配方的图像，但它没有报告。`,
   unassignedImages: (n) => `有 ${n} 张图像来自工位使用配方之前，可能属于其他产品。`,
   useForRecipe: "用于此配方",
   correctedParts: (good, bad) => `尚未加入图像的已更正零件：良品 ${good} 个，不良品 ${bad} 个`,

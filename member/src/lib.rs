@@ -78,7 +78,13 @@ pub use lineside_member_control::{
     roles::Roles,
 };
 use lineside_member_control::{data_dir, error::OrFail as _};
-pub use lineside_member_serving::gateway::operators::join_line;
+pub use lineside_member_serving::{
+    gateway::operators::join_line,
+    stations::standby::{
+        confirmation::{PairChange, address_warnings},
+        local::ask_locally,
+    },
+};
 
 pub use self::lifecycle::{
     bootstrap::IdentityOrigin, node_setup::trial, started::Started, stop::Shutdown, stop_signals::Stop,

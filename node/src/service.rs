@@ -155,6 +155,20 @@ impl NodeService {
     /// # Errors
     /// No version is loaded.
     pub fn fingerprint(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<String, Fault> {
+        Ok(self.candidates(name, version)?.iter().map(|model| model.fingerprint()).collect())
+    }
+
+    /// Returns the versions that the fingerprint stands for: the model's own, its canary's and those of their steps.
+    #[must_use]
+    pub fn versions_in_use(&self, name: &ModelName, version: Option<ModelVersion>) -> Vec<VersionId> {
+        let models = self.candidates(name, version).unwrap_or_default();
+        let steps =
+            models.iter().flat_map(|model| &model.pipeline).flat_map(|pipeline| &pipeline.stable.steps);
+        steps.map(|step| &step.model).chain(&models).map(|model| model.id.clone()).collect()
+    }
+
+    /// The versions that may get a call.
+    fn candidates(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<Vec<Arc<Model>>, Fault> {
         let (models, rollout) = (&self.node_state.loaded_models, self.node_state.rollouts.running(name));
         let usual = models.find(name, version)?;
         // A call that names its version is never the canary's.
@@ -162,7 +176,7 @@ impl NodeService {
             .filter(|_| version.is_none())
             .and_then(|rollout| models.find(name, Some(rollout.id.version)).ok());
         let canary = canary.filter(|canary| canary.id != usual.id);
-        Ok([usual].iter().chain(&canary).map(|model| model.fingerprint()).collect())
+        Ok([usual].into_iter().chain(canary).collect())
     }
 
     /// Forgets the states of all sequences. For a node that was kept from them for a while: their callers were told that

@@ -24,8 +24,15 @@ use lineside_wire::{
 
 use crate::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, ModelResponse, Observer,
-    Recipe, StationConfig, TriggerConfig, cadence::Cadence, pair::Side, status::Progress,
+    Recipe, StationConfig, TriggerConfig,
+    cadence::Cadence,
+    delivery::{CALLER_GAVE_UP, PLC_GAVE_UP, TriggerHabit, withdrawn},
+    pair::Side,
+    status::Progress,
 };
+
+/// How long after its deadline a verdict may still be read or written. Its record waits that long.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
 
@@ -35,7 +42,7 @@ pub(crate) enum Request {
     Plc { input: Input, applied: oneshot::Sender<()> },
     /// The same for its signals, with the settings by whose register map they were read.
     Signals { signals: PlcSignals, config: Arc<StationConfig>, applied: oneshot::Sender<()> },
-    /// The PLC has confirmed the write of the verdict with this [`StationSignals::deadline`].
+    /// The PLC has read, or confirmed the write of, the verdict with this [`StationSignals::deadline`].
     Delivered(std::time::Instant),
     /// A caller waits for an inspection.
     Call { part: Option<String>, recipe: Option<u16>, caller: Caller },
@@ -79,11 +86,14 @@ pub(crate) struct Driver {
     observer: Arc<dyn Observer>,
     current: Current,
     cadence: Cadence,
+    habit: TriggerHabit,
+    /// The number of the last inspection whose trigger the PLC has taken back.
+    given_up: Option<u64>,
     /// Only with a standby.
     side: Option<Side>,
     /// The signals as the trace has them.
     traced: Option<(PlcSignals, StationSignals)>,
-    /// A verdict that the PLC's client has not written yet, by its deadline. The observer does not know of it.
+    /// A verdict that the PLC does not have yet, by its deadline. The observer does not know of it.
     undelivered: Option<(std::time::Instant, Arc<Inspection>)>,
     signals: watch::Sender<StationSignals>,
     progress: watch::Sender<Progress>,
@@ -117,6 +127,8 @@ impl Driver {
         let (signals, progress) = (watch::Sender::new(signals), watch::Sender::new(progress));
         let (current, cadence) = Default::default();
         Self {
+            habit: TriggerHabit::new(&config),
+            given_up: None,
             config,
             next_config,
             machine,
@@ -162,6 +174,9 @@ impl Driver {
             Request::Signals { signals, config, applied } => {
                 if self.plc_triggers() {
                     self.switch_to(config);
+                    if self.habit.gives_up(self.machine.plc_signals(), signals) {
+                        self.given_up = Some(self.machine.signals().counts.triggers);
+                    }
                 }
                 self.apply(Input::Signals(signals));
                 _ = applied.send(());
@@ -341,14 +356,7 @@ impl Driver {
         });
         self.report_withdrawal(&signals);
         for (inspection, caller) in finished {
-            if let Some(caller) = caller {
-                _ = caller.send(Ok(Arc::clone(&inspection)));
-            }
-            let is_written_later = matches!(self.config.trigger, TriggerConfig::PlcClient(_));
-            match signals.deadline.filter(|_| is_written_later && inspection.error.is_none()) {
-                Some(deadline) => self.undelivered = Some((deadline, inspection)),
-                None => self.observer.observe(&inspection),
-            }
+            self.deliver(inspection, caller, &signals);
         }
         if let Some(failure) = failure {
             self.apply(failure);
@@ -366,23 +374,37 @@ impl Driver {
         }
     }
 
+    /// Responds to the caller, and reports the inspection as its caller or PLC has got it.
+    fn deliver(&mut self, inspection: Arc<Inspection>, caller: Option<Caller>, signals: &StationSignals) {
+        let gave_up = match caller {
+            Some(caller) => caller.send(Ok(Arc::clone(&inspection))).is_err().then_some(CALLER_GAVE_UP),
+            None => (self.given_up == Some(inspection.number)).then_some(PLC_GAVE_UP),
+        };
+        // The PLC of two servers may have moved to the other one.
+        let is_delivered_later = matches!(self.config.trigger, TriggerConfig::PlcClient(_))
+            || self.side.is_some() && self.config.has_plc();
+        match signals.deadline.filter(|_| is_delivered_later) {
+            _ if inspection.error.is_some() => self.observer.observe(&inspection),
+            _ if gave_up.is_some() => {
+                self.observer.observe(&withdrawn(&inspection, ErrorCode::Deadline, gave_up));
+            }
+            Some(deadline) => self.undelivered = Some((deadline, inspection)),
+            None => self.observer.observe(&inspection),
+        }
+    }
+
     /// Reports an undelivered verdict as an error once the `signals` no longer hold it.
     fn report_withdrawal(&mut self, signals: &StationSignals) {
         let Some((deadline, inspection)) = &self.undelivered else { return };
+        let is_awaited = self.given_up != Some(inspection.number)
+            && Instant::now().into_std() < *deadline + DELIVERY_TIMEOUT;
         let (code, message) = match signals.result.filter(|_| signals.deadline == Some(*deadline)) {
-            Some(Outcome::Ok | Outcome::Nok) => return,
+            Some(Outcome::Ok | Outcome::Nok) if is_awaited => return,
             Some(Outcome::Error(code)) => (code, None),
             None if !self.machine.is_active() => (ErrorCode::Switched, None),
-            None => (ErrorCode::Deadline, Some("the PLC went on before it had the verdict".to_owned())),
+            Some(_) | None => (ErrorCode::Deadline, Some(PLC_GAVE_UP)),
         };
-        self.observer.observe(&Inspection {
-            result: Outcome::Error(code),
-            error: Some(Failure::new(code, message)),
-            score: None,
-            // It holds the verdict, too.
-            prediction: None,
-            ..Inspection::clone(inspection)
-        });
+        self.observer.observe(&withdrawn(inspection, code, message));
         self.undelivered = None;
     }
 

@@ -11,6 +11,7 @@
 
 mod cadence;
 mod config;
+mod delivery;
 mod driver;
 mod headroom;
 mod inspection;

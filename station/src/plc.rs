@@ -9,7 +9,10 @@ mod s7;
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
 
 use lineside_station_machine::{Input, PlcSignals, StationSignals};
 
@@ -28,6 +31,15 @@ pub(crate) struct Link {
     pub(crate) requests: mpsc::Sender<Request>,
     pub(crate) signals: watch::Receiver<StationSignals>,
     pub(crate) status: watch::Sender<PlcStatus>,
+    pub(crate) peer_block: watch::Sender<PeerBlock>,
+}
+
+/// What a standby reads of the other member's block.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerBlock {
+    pub(crate) is_wanted: bool,
+    /// Its hash, and when that was requested.
+    pub(crate) hash: Option<(u32, Instant)>,
 }
 
 impl Link {

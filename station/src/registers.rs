@@ -10,9 +10,10 @@ use crate::config::{ByteOrder, PartIdConfig};
 pub(crate) const RECIPE: u16 = 3;
 const SELECTED: u16 = 4;
 pub(crate) const OFFER: u16 = 5;
+pub(crate) const HASH: u16 = 6;
 const RESULT_RECIPE: u16 = 9;
 pub(crate) const READY: u16 = 10;
-const RESULT: u16 = 12;
+pub(crate) const RESULT: u16 = 12;
 const PART_ID: u16 = 22;
 
 /// The length of the longest map.

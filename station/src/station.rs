@@ -21,7 +21,7 @@ use crate::{
     Inspection, Inspector, Observer, PairInput, PairStatus, PlcStatus, StationConfig, Status, TriggerConfig,
     driver::{Driver, Request, TriggerError},
     pair::Side,
-    plc::{self, Link},
+    plc::{self, Link, PeerBlock},
     status::Progress,
 };
 
@@ -48,6 +48,7 @@ pub struct StationHandle {
     progress: watch::Receiver<Progress>,
     plc: Option<watch::Receiver<PlcStatus>>,
     pair: Option<(watch::Sender<PairInput>, watch::Receiver<PairStatus>)>,
+    peer_block: watch::Sender<PeerBlock>,
 }
 
 impl Station {
@@ -68,9 +69,16 @@ impl Station {
         let driver = Driver::new(current.clone(), Camera::clone(&camera), inspector, observer, side);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let mut tasks = JoinSet::new();
+        let peer_block = watch::Sender::default();
         let link = |address: String| {
             status.send_modify(|status| status.address = address);
-            Link { config: current.clone(), requests: requests.clone(), signals: driver.signals(), status }
+            Link {
+                config: current.clone(),
+                requests: requests.clone(),
+                signals: driver.signals(),
+                status,
+                peer_block: peer_block.clone(),
+            }
         };
         match config.trigger.clone() {
             TriggerConfig::Call {} => {}
@@ -94,8 +102,15 @@ impl Station {
         }
         let progress = driver.progress();
         tasks.spawn(driver.run(inbox).instrument(span));
-        let handle =
-            StationHandle { config: current, camera: Arc::downgrade(&camera), requests, progress, plc, pair };
+        let handle = StationHandle {
+            config: current,
+            camera: Arc::downgrade(&camera),
+            requests,
+            progress,
+            plc,
+            pair,
+            peer_block,
+        };
         Self { handle, config: sender, camera, tasks }
     }
 
@@ -136,7 +151,7 @@ impl Station {
 impl StationHandle {
     /// Inspects one part, and returns the result by the deadline. The result may be an error.
     ///
-    /// Dropping the future does not cancel the inspection.
+    /// Dropping the future does not cancel the inspection, but the observer gets its verdict as an error.
     ///
     /// # Errors
     ///
@@ -174,6 +189,13 @@ impl StationHandle {
             input.is_confirmed &= !before.is_confirmed || before.hash == input.hash;
             *input != before
         });
+    }
+
+    /// The hash in the other member's block, and when it was requested. A PLC's client reads it while it `is_wanted`
+    /// and this member is not selected.
+    pub fn peer_hash(&self, is_wanted: bool) -> Option<(u32, Instant)> {
+        self.peer_block.send_modify(|block| block.is_wanted = is_wanted);
+        self.peer_block.borrow().hash
     }
 
     /// This member's role, if the station has a standby. The channel closes when the station stops.

@@ -38,15 +38,15 @@ class Pair(Site):
 
     conveyor: Conveyor
 
-    def __init__(self, home, cleanup, slowdown=SLOWDOWN):
+    def __init__(self, home, cleanup, slowdown=SLOWDOWN, binary=PROGRAM):
         # The machines cannot download it.
         run("runtime", "install", binary=PROGRAM).check_returncode()
         super().__init__(home, cleanup)
         self.cleanup, self.slowdown, self.family = cleanup, slowdown, None
         # The indexes of the parts that may lack a verdict.
         self.excused = set()
-        self.press = self.join("press", "--models", write_model(home / "models"))
-        self.weld = self.join("weld")
+        self.press = self.join("press", "--models", write_model(home / "models"), binary=binary)
+        self.weld = self.join("weld", binary=binary)
         self.wait_until(lambda: all(serves(self.members[at], name, RECIPES.values()) for at in MEMBERS for name in MEMBERS))
 
     def join(self, name, *flags, binary=PROGRAM, settings=None):

@@ -63,6 +63,16 @@ impl ConnectArgs {
         &self.settings
     }
 
+    /// The data directory, if the command is for a member that runs here with an expired certificate.
+    pub(super) fn expired_here(&self) -> Option<PathBuf> {
+        let is_local = self.identity.is_none() && self.cert.is_none() && self.connect.is_empty();
+        let config = self.settings.clone().load(Vec::new()).ok().filter(|_| is_local)?.config;
+        let identity = Place::named(None, None, None, &config).load().ok()?;
+        let validity = identity.check_validity(Clock::kept_in(&state_directory(&config)).now());
+        (matches!(validity, Err(IdentityError::Expired { .. })) && running_here(&config).is_ok())
+            .then(|| config.data_dir())
+    }
+
     /// What there is to connect with, for a command that decides by the answer whom it needs to be.
     pub(super) fn ready(self) -> Result<Ready, Failure> {
         let config = self.settings.load(Vec::new())?.config;

@@ -1,5 +1,6 @@
 //! `lineside stations`: lists the stations of the cluster, and shows, triggers, switches, restores or removes one.
 
+pub(super) mod expired;
 mod revisions;
 mod watch;
 
@@ -9,6 +10,7 @@ use clap::{Args, Subcommand};
 use lineside_certs::roles;
 use lineside_client::{AskError, Client, Standing};
 use lineside_gateway::stations::{ActiveMember, Part, StationList, SwitchParams, TriggerParams};
+use lineside_member::PairChange;
 use lineside_mesh::Destination;
 use lineside_wire::{Empty, MemberRow};
 use serde_json::Value;
@@ -122,6 +124,9 @@ impl StationsArgs {
             }
             Some(StationsCommand::Switch { name, to, force, common }) => {
                 let params = SwitchParams { station: name, to, force };
+                if let Some(data_dir) = common.connect.expired_here() {
+                    return expired::switch(&data_dir, params, common.format.output);
+                }
                 common.run(async |client, gateway, format| switch(client, gateway, &params, format).await)
             }
             Some(StationsCommand::Watch { name, common }) => {
@@ -133,13 +138,21 @@ impl StationsArgs {
             Some(StationsCommand::History { name, common }) => revisions::history(&name, common),
             Some(StationsCommand::Restore { change, to }) => change.run(Action::Restore(to)),
             Some(StationsCommand::Rm(change)) => change.run(Action::Remove),
-            Some(StationsCommand::List(common)) => common.run(list),
-            None => self.common.run(list),
+            Some(StationsCommand::List(common)) => common.list(),
+            None => self.common.list(),
         }
     }
 }
 
 impl CommonArgs {
+    fn list(self) -> Outcome {
+        match self.connect.expired_here().and_then(|data_dir| expired::list(&data_dir)) {
+            Some(list) => write_list(&list, self.format.output),
+            None => self
+                .run(async |client, gateway, format| write_list(&stations(client, gateway).await?, format)),
+        }
+    }
+
     fn run(self, command: impl AsyncFnOnce(&Client, &MemberRow, Format) -> Outcome) -> Outcome {
         let format = self.format.output;
         self.connect.run(async move |client| command(client, &gateway(client).await?, format).await)
@@ -190,10 +203,29 @@ pub(super) async fn for_status(client: &Client, rows: &[MemberRow]) -> StationLi
     }
 }
 
-async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
-    let list = stations(client, gateway).await?;
-    let problems = problems(&list);
-    format.write(output::pasteable(listing(&list, &problems)), &list)?;
+/// Lists the stations at the gateway that responds now, without a note.
+pub(super) async fn current(client: &Client) -> StationList {
+    match members(client).await {
+        Ok(list) => Box::pin(for_status(client, &list.members)).await,
+        Err(_) => StationList { stations: Vec::new(), unreachable: vec!["the cluster".to_owned()] },
+    }
+}
+
+/// Waits until the pairs confirm a change.
+pub(super) async fn confirm(
+    client: &Client,
+    change: PairChange<'_>,
+    before: Option<StationList>,
+) -> Result<(), Failure> {
+    Box::pin(change.confirm(before, || current(client))).await.map_err(|why| {
+        let remedy = "it takes effect when that member gets it: see `lineside status`, and stop the line if it cannot wait";
+        Failure::new(Exit::Degraded, "the change is stored, but not confirmed", why, remedy)
+    })
+}
+
+fn write_list(list: &StationList, format: Format) -> Outcome {
+    let problems = problems(list);
+    format.write(output::pasteable(listing(list, &problems)), list)?;
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
 }
 
@@ -252,7 +284,11 @@ async fn switch(client: &Client, gateway: &MemberRow, params: &SwitchParams, for
         let AskError::Refused { fault, .. } = error else { return not_answered(&error) };
         Failure::new(Exit::Failure, "cannot switch", fault.message, "`lineside stations` shows both members")
     })?;
-    format.write(format!("{} is active\n", active.member.replace(char::is_control, " ")), &active)?;
+    write_active(&active, format)
+}
+
+fn write_active(active: &ActiveMember, format: Format) -> Outcome {
+    format.write(format!("{} is active\n", active.member.replace(char::is_control, " ")), active)?;
     Ok(Exit::Ok)
 }
 

@@ -57,6 +57,9 @@ impl StatusArgs {
     /// Says how the cluster is.
     pub(crate) fn run(self) -> Outcome {
         let (output, lists_losses) = (self.format.output, self.redundancy);
+        if let Some(data_dir) = self.connect.expired_here() {
+            stations::expired::note_problems(&data_dir);
+        }
         self.connect.run(async move |client| {
             let list = members(client).await?;
             let now = wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
@@ -195,7 +198,8 @@ impl Status {
         let problems = self.problems.iter().map(|problem| ("problem", problem));
         let lines = backups.iter().map(|backup| ("backup", backup)).chain(problems);
         let is_urgent = |note: &String| {
-            self.diagnostics.iter().any(|one| one.message == *note && URGENT.contains(&&*one.about))
+            note.contains(lineside_diagnosis::redundancy::NO_WAY_TO_STANDBY)
+                || self.diagnostics.iter().any(|one| one.message == *note && URGENT.contains(&&*one.about))
         };
         let notes = self.notes.iter().map(|note| (if is_urgent(note) { "warning" } else { "note" }, note));
         for (kind, line) in lines.chain(notes) {

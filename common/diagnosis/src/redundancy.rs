@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{label, wording::duration};
 
+/// How a station's warning begins if its PLC may not reach the standby. The remedy follows after a semicolon.
+pub const NO_WAY_TO_STANDBY: &str = "its PLC needs a way to the standby";
+
 /// The result of `member.holdings`: what a member has beyond its entry in the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -95,6 +98,7 @@ pub fn losses(rows: &[MemberRow], row: &MemberRow, holdings: Option<&Holdings>, 
         if let Some(member) = staying(row) {
             losses.extend(member.models.iter().filter_map(|model| only_replica(model, member, &others)));
             losses.extend(only_roles(member, &others));
+            losses.extend(member.diagnostics.iter().filter_map(|it| unreachable_standby(&it.message)));
         }
         losses.extend(holdings.map_or_else(|| vec![unknown()], |holdings| held(holdings, now)));
     }
@@ -144,6 +148,13 @@ fn only_roles(member: &MemberState, others: &[&MemberState]) -> Vec<Loss> {
         losses.push(Loss::new(LossKind::Authority, what, remedy));
     }
     losses
+}
+
+fn unreachable_standby(warning: &str) -> Option<Loss> {
+    let (name, rest) = warning.strip_prefix("station ")?.split_once(": ")?;
+    let (why, remedy) = rest.split_once("; ").filter(|(why, _)| why.starts_with(NO_WAY_TO_STANDBY))?;
+    let what = format!("perhaps station {name}, since {why}");
+    Some(Loss { name: name.to_owned(), ..Loss::new(LossKind::Station, &what, remedy) })
 }
 
 fn held(holdings: &Holdings, now: u64) -> Vec<Loss> {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 25] = [
+const PUBLIC_FIELDS: [&str; 27] = [
     "name",
     "member",
     "model",
@@ -51,6 +51,8 @@ const PUBLIC_FIELDS: [&str; 25] = [
     "active",
     "standby",
     "switches",
+    "revision",
+    "outdated",
 ];
 
 /// How the warning of a standby that is not ready begins.
@@ -100,6 +102,11 @@ pub trait StationBackend: Send + Sync {
     /// Whether a PLC that connects to the virtual IP should reach this machine. `None` if no station depends on that.
     fn virtual_ip_check(&self) -> Option<Result<(), String>> {
         None
+    }
+
+    /// Lets stations hand over that have waited for this check, so that the address follows them at once.
+    fn before_virtual_ip_check(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Adds the metrics of those that run in this process.

@@ -84,6 +84,8 @@ const RULES: &[(&str, Rule)] = &[
     // An old copy would bring spent budget back.
     ("state/budgets", Rule::Recreatable),
     ("state/cordoned", Rule::Recreatable),
+    // A restored member has to hear from the other one, or from a person.
+    ("state/pairs.json", Rule::Recreatable),
     ("state/runs", Rule::Recreatable),
     ("state/*.damaged", Rule::Recreatable),
     ("cache/", Rule::Recreatable),

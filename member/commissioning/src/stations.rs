@@ -12,7 +12,7 @@ use lineside_disk::FileWorker;
 use lineside_gateway::{
     Shared,
     commissioning::{CameraFailure, Engineer, Removal, Secret, StationChange},
-    stations::StationBackend as _,
+    stations::{StationBackend as _, StationList},
 };
 use lineside_member_config::{
     draft::{self, Draft, FileChange, Keys},
@@ -29,6 +29,7 @@ use lineside_member_serving::{
         cameras::{Order, Response},
         placement::{place, place_any},
         problems,
+        standby::{confirmation::PairChange, virtual_ip::address_warning},
     },
 };
 use lineside_mesh::{CallFailure, Destination, Outbound};
@@ -122,6 +123,7 @@ impl Stations {
             draft.files.iter().zip(secrets).filter_map(|(file, secret)| Some((file.clone()?, Some(secret?)))),
         );
         let members = Vec::from_iter(draft.config.members());
+        let listed = self.directory.list(Instant::now() + LIST_TIMEOUT).await;
         let pushed = async {
             // First, so that the station finds its password when it starts.
             if !new.is_empty() {
@@ -147,6 +149,7 @@ impl Stations {
             unused.retain(|file| !members.contains(&member) || !draft.files.contains(&Some(file.clone())));
             warnings.extend(self.delete(ca, member, unused).await);
         }
+        self.confirm(&draft.config.name, &draft.text, revision.as_deref(), listed).await?;
         warnings.extend(self.warnings(&draft.config));
         Ok(json!({"toml": draft.text, "revision": revision, "warnings": warnings}))
     }
@@ -159,11 +162,26 @@ impl Stations {
         let ca = self.authority(engineer).await?;
         let keys = self.current(&station, Some(&revision)).await?.unwrap_or_default();
         let text = draft::removal(&station);
+        let listed = self.directory.list(Instant::now() + LIST_TIMEOUT).await;
         let (revision, mut warnings) = self.push(ca, &text, engineer).await?;
         for member in Vec::from_iter(draft::members(&keys)) {
             warnings.extend(self.delete(ca, member, own_files(&keys)).await);
         }
+        self.confirm(&station, &text, revision.as_deref(), listed).await?;
         Ok(json!({"toml": text, "revision": revision, "warnings": warnings}))
+    }
+
+    /// Waits until the active member runs a revision, if the station had a standby `before` it.
+    async fn confirm(
+        &self,
+        station: &str,
+        text: &str,
+        revision: Option<&str>,
+        before: StationList,
+    ) -> Result<(), Fault> {
+        let counter = revision.and_then(|id| id.split_once('-')?.0.parse().ok()).unwrap_or(0);
+        let change = PairChange::Settings { text, counter, changed: [format!("stations.{station}")].into() };
+        change.confirm_at(&self.directory, Some(before)).await
     }
 
     pub(super) fn close_idle(&self) {
@@ -287,6 +305,7 @@ impl Stations {
             is_served(name) || self.shared.routing.covers(name)
         });
         warnings.extend(problems::changed_regions(config, roster.models()));
+        warnings.extend(address_warning(&self.directory.config(), config));
         warnings
     }
 

@@ -52,6 +52,7 @@ struct Run {
 
 impl Teaching {
     pub(super) fn new(directory: Arc<Directory>) -> Self {
+        directory.count_images_with(|data_dir, of| Some(ImageSet::of(data_dir, of)?.list().ok()?.len()));
         Self { directory, files: FileWorker::default(), state: Mutex::default(), started: Notify::new() }
     }
 
@@ -108,8 +109,13 @@ impl Teaching {
         let (images, all) = self.with(&of, |set| Ok((set.clone(), set.list()?))).await?;
         let good = all.iter().filter(|image| image.label == Label::Good).count();
         if good < GOOD_MIN {
+            let elsewhere = Box::pin(self.directory.images_elsewhere(&of)).await;
+            let holder =
+                elsewhere.iter().find(|it| !it["images"].is_null()).and_then(|it| it["member"].as_str());
+            let hint =
+                holder.map(|member| format!("; {member} has images of this recipe")).unwrap_or_default();
             return Err(rejected(format!(
-                "there are {good} good images, and teaching needs at least {GOOD_MIN}"
+                "there are {good} good images, and teaching needs at least {GOOD_MIN}{hint}"
             )));
         }
         let mut state = self.lock();
@@ -166,7 +172,9 @@ impl Teaching {
         if of.recipe > 0 {
             unassigned = self.with(&OfRecipe { recipe: 0, ..of.clone() }, ImageSet::list).await?.len();
         }
+        let elsewhere = Box::pin(self.directory.images_elsewhere(of)).await;
         Ok(json!({
+            "elsewhere": elsewhere,
             "images": images, "running": running, "error": error, "taught": taught, "backbone_url": Backbone::url(),
             "interrupted": is_interrupted, "records": records, "unassigned": unassigned,
         }))

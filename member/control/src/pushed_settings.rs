@@ -3,16 +3,19 @@
 //! `store` carries out every change, one at a time. `relay` fetches revisions from other members while this one runs, and
 //! `prefetch` does so before its gateway opens. `diagnostics` words what differs. `push` is the administrator's side.
 
+mod applied;
 mod diagnostics;
 pub mod push;
 pub mod relay;
 pub mod store;
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
+use arc_swap::ArcSwapOption;
 use lineside_disk::FileWorker;
 use lineside_member_config::{
     BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, Settings,
@@ -27,8 +30,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::store::Effects;
-pub use self::store::SettingsStore;
+use self::{applied::Applied, store::Effects};
+pub use self::{applied::PushedKeys, store::SettingsStore};
 use super::cordon::{DrainSignal, may};
 use crate::reload_signal::ReloadSignal;
 
@@ -55,6 +58,7 @@ const OWN_KEYS: [&str; 10] = [
 pub struct SettingsRpc {
     /// Locked on the file worker's thread alone, never on the network's.
     store: Arc<Mutex<SettingsStore>>,
+    applied: Arc<ArcSwapOption<Applied>>,
     files: FileWorker,
     /// Wakes the relay after a step of a push.
     changed: Arc<Notify>,
@@ -63,9 +67,10 @@ pub struct SettingsRpc {
 }
 
 impl SettingsRpc {
-    pub fn new(store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
+    pub fn new(mut store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
+        let applied = Arc::new(ArcSwapOption::from_pointee(store.take_applied()));
         let store = Arc::new(Mutex::new(store));
-        Self { store, files: FileWorker::default(), changed: Arc::default(), reload, leave }
+        Self { store, applied, files: FileWorker::default(), changed: Arc::default(), reload, leave }
     }
 
     /// Serves one call, if its caller may. `check` finds what keeps valid settings from being used in this cluster.
@@ -138,6 +143,12 @@ impl SettingsRpc {
         }))
     }
 
+    /// The counter of the last push of these entries, with the stored settings; `None` while it is not applied here.
+    pub fn applied(&self, keys: &BTreeSet<String>) -> Option<(u64, Arc<Config>)> {
+        let applied = self.applied.load_full()?;
+        Some((applied.counter(keys)?, Arc::clone(&applied.config)))
+    }
+
     /// The revisions that are in effect, oldest first.
     pub async fn revisions(&self) -> Result<Vec<SettingsRevision>, Fault> {
         let revisions = self.with_store(|store| Ok(store.revisions().to_vec())).await;
@@ -157,10 +168,13 @@ impl SettingsRpc {
         &self,
         work: impl FnOnce(&mut SettingsStore) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let Self { store, reload, leave, .. } = self.clone();
+        let Self { store, applied, reload, leave, .. } = self.clone();
         let work = move || {
             let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
             let result = work(&mut store);
+            if let Some(snapshot) = store.take_applied() {
+                applied.store(Some(Arc::new(snapshot)));
+            }
             // Signalled here, because the files have changed even if the caller has gone.
             let Effects { reloads, restarts } = store.take_effects();
             if restarts {

@@ -154,6 +154,7 @@ impl RunningMember {
         }
         let node = self.node.as_ref().map(Node::service);
         let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone(), node);
+        directory.follow_pushes(&self.service);
         drop(self.service.stations.set(Arc::downgrade(&directory)));
         if let Some(services) = &self.services {
             services.set_stations(&directory);

@@ -10,7 +10,7 @@ use tokio::{
 use lineside_station_machine::{Input, Outcome, PlcSignals, StationSignals};
 
 use super::{
-    Link, ethernet_ip,
+    Link, PeerBlock, ethernet_ip,
     guard::{Finding, Guard, QUIET},
     modbus,
     protocol::{PlcError, Words},
@@ -19,11 +19,14 @@ use super::{
 use crate::{
     config::{PlcClientConfig, Protocol, RegisterTable, S7Connection},
     driver,
-    registers::{self, OFFER, READY, RegisterMap, StationWords, Write},
+    registers::{self, HASH, OFFER, READY, RegisterMap, StationWords, Write},
 };
 
 /// The pause before the next connection.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Interval at which a standby reads the hash of a member that it cannot reach.
+const PEER_HASH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Connections in a row that end at the first read-back, after which the station does without it.
 const READ_BACK_FAILURES_MAX: u8 = 3;
@@ -184,6 +187,10 @@ async fn exchange<W: Words>(
         if !is_running {
             return Ok(());
         }
+        // A PLC that reads back other memory has no hash there, which ends the reading.
+        if read.selected == Some(false) && plc.read_back != ReadBack::Never {
+            plc.read_peer_hash(link).await?;
+        }
         tokio::select! {
             _ = polls.tick() => {}
             _ = link.signals.changed() => {}
@@ -288,6 +295,20 @@ impl<W: Words> Plc<'_, W> {
         let words =
             within(self.config.timeout, self.words.read_back(self.config.base + READY, count)).await?;
         Ok(words.first_chunk().copied())
+    }
+
+    async fn read_peer_hash(&mut self, link: &Link) -> Result<(), PlcError> {
+        let (PeerBlock { is_wanted, hash }, now) = (*link.peer_block.borrow(), Instant::now());
+        if !is_wanted || hash.is_some_and(|(_, read)| now < read + PEER_HASH_INTERVAL) {
+            return Ok(());
+        }
+        let Some(block) = link.config().blocks().pop() else { return Ok(()) };
+        let hash = match within(self.config.timeout, self.words.read_back(block.base + HASH, 2)).await {
+            Err(PlcError::Rejected(_)) => 0,
+            words => words?.into_iter().fold(0, |hash, word| hash << 16 | u32::from(word)),
+        };
+        link.peer_block.send_modify(|block| block.hash = Some((hash, now)));
+        Ok(())
     }
 
     /// Fails if the words that only a station with a standby writes hold something else. The guard does not read them.

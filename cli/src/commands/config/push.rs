@@ -9,8 +9,8 @@ use std::{
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
 use lineside_diagnosis::redundancy::LossKind;
-use lineside_member::{ApplyError, SettingsPush};
-use lineside_station::{Block, StationConfig};
+use lineside_member::{ApplyError, PairChange, SettingsPush, address_warnings};
+use lineside_station::{Block, StationConfig, TriggerConfig};
 use lineside_wire::{MemberRow, NodeId, SettingsResult, SettingsStep};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Map, Value};
@@ -193,9 +193,35 @@ pub(in crate::commands) async fn push(
             })?;
             roll(&push, rows, rolling, progress).await
         };
+        let before = stations::current(client).await;
         push.leased(&members, Box::pin(work)).await?;
+        // An unsigned push has no revision, and changes only this member.
+        if let Some(id) = push.id() {
+            let changed = checked.into_values().flat_map(|result| result.live).collect();
+            stations::confirm(
+                client,
+                PairChange::Settings { text, counter: id.counter, changed },
+                Some(before),
+            )
+            .await?;
+        }
+        Box::pin(warn_of_addresses(client, text)).await;
     }
     Ok(pushed)
+}
+
+/// Names the pairs of Modbus servers whose PLC may not reach the standby.
+async fn warn_of_addresses(client: &Client, text: &str) {
+    let Ok(pushed) = load_file(Path::new("pushed.toml"), text.as_bytes()) else { return };
+    let is_pair =
+        |it: &&StationConfig| it.standby.is_some() && matches!(it.trigger, TriggerConfig::ModbusServer(_));
+    let pairs = Vec::from_iter(pushed.config.stations.iter().filter(is_pair).map(|it| it.name.as_str()));
+    if pairs.is_empty() && pushed.config.gateway.virtual_ip.is_none() {
+        return;
+    }
+    for warning in address_warnings(&pairs, || stations::current(client)).await {
+        output::note(format_args!("warning: {}", warning.replace(char::is_control, " ")));
+    }
 }
 
 /// Names what is out of service while a member restarts, and the running stations whose tables the push removes.

@@ -12,7 +12,7 @@ use std::{
 use clap::Args;
 use lineside_client::Client;
 use lineside_distribution::Manifest;
-use lineside_member::{Inheritance, Push, PushError};
+use lineside_member::{Inheritance, PairChange, Push, PushError};
 use lineside_mesh::Destination;
 use lineside_node::LocalVersion;
 use lineside_wire::{
@@ -34,6 +34,7 @@ use super::{
     versions::{LOAD_TIMEOUT, POLL_INTERVAL, sharing},
 };
 use crate::{
+    commands::stations,
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -195,10 +196,12 @@ impl Upload {
         let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
         progress.step(format_args!("{member} validates version {}", result.version));
         let (server, newer) = serves(client, &member, &push.name, result.version).await?;
+        let manifest = result.manifest.to_string();
+        stations::confirm(client, PairChange::Pushed(&push.name, result.version, &manifest), None).await?;
         Ok(Pushed {
             name: push.name,
             version: result.version,
-            manifest: result.manifest.to_string(),
+            manifest,
             member,
             bytes: push.manifest.bytes(),
             inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),

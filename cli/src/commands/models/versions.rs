@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
+use lineside_member::PairChange;
 use lineside_member::push_targets;
 use lineside_mesh::Destination;
 use lineside_node::Capabilities;
@@ -19,6 +20,7 @@ use super::{
     dependents::{Change, confirm_rollback},
 };
 use crate::{
+    commands::stations,
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table, first, utc},
 };
@@ -99,6 +101,7 @@ impl RemoveArgs {
                 !serves_any(rows, &model, &removed) && !listed(rows, &model).any(is_loading)
             };
             let (before, (rows, _)) = (rows, wait(client, RESPONSE_TIMEOUT, is_done).await?);
+            stations::confirm(client, PairChange::Withdrawn(&model, &removed), None).await?;
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
@@ -203,6 +206,7 @@ impl RollbackArgs {
                     ),
                 ));
             }
+            stations::confirm(client, PairChange::Withdrawn(&model, &out), None).await?;
             warn_dependents(client, [&before, &rows], &model, &out).await;
             match format.output {
                 Format::Json => output::json(&result)?,

@@ -209,6 +209,9 @@ impl Shared {
                 checks.push(Check::new("https", Err("there is no HTTPS certificate yet".to_owned())));
             }
         }
+        self.virtual_ip.note_outcome(
+            checks.iter().all(|check| check.name == "stations" || !check.counts || check.failure.is_none()),
+        );
         checks
     }
 

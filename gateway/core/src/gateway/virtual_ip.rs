@@ -1,20 +1,57 @@
 //! What a gateway tells keepalived, which moves `gateway.virtual_ip` between the machines.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
 
 use crate::cluster::Check;
+
+/// How long a check counts. keepalived makes one a second, and waits three for it.
+const CHECK_LASTS: Duration = Duration::from_secs(4);
 
 /// The state of keepalived's health check, `/readyz?virtual-ip`.
 #[derive(Debug, Default)]
 pub struct VirtualIp {
     is_released: AtomicBool,
     is_unchecked: AtomicBool,
+    /// The time of the last check, and whether the gateway passed it, apart from its stations.
+    last_check: Mutex<Option<(Instant, bool)>>,
 }
 
 impl VirtualIp {
     /// Fails the check from now on, so that keepalived gives the address to another machine.
     pub fn release(&self) {
         self.is_released.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the gateway has given up the address for its shutdown.
+    pub fn is_released(&self) -> bool {
+        self.is_released.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether keepalived checks this gateway.
+    pub fn is_checked(&self, now: Instant) -> bool {
+        self.recent_outcome(now).is_some()
+    }
+
+    /// Returns whether keepalived would give this gateway the address, if its stations allow that.
+    pub fn may_hold(&self, now: Instant) -> bool {
+        self.recent_outcome(now) == Some(true) && !self.is_released()
+    }
+
+    fn recent_outcome(&self, now: Instant) -> Option<bool> {
+        let (at, has_passed) = (*self.last_check.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (now < at + CHECK_LASTS).then_some(has_passed)
+    }
+
+    pub(super) fn note_outcome(&self, has_passed: bool) {
+        *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), has_passed));
     }
 
     /// Returns whether a check has arrived since the last call. The first call has nothing to miss.
@@ -27,7 +64,7 @@ impl VirtualIp {
         self.is_unchecked.store(false, Ordering::Relaxed);
         let outcome = if !is_set {
             Err("gateway.virtual_ip is not set")
-        } else if self.is_released.load(Ordering::Relaxed) {
+        } else if self.is_released() {
             Err("this gateway is shutting down")
         } else {
             Ok(())

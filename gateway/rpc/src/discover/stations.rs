@@ -29,6 +29,8 @@ pub fn station_schemas() -> Value {
                 "member": of("string", "The member that runs it. With a standby, the active one."),
                 "active": of("boolean", "With a standby: false while neither member is active."),
                 "standby": of("object", "With a standby: the other `member`, whether it is `ready`, and else the `reason`."),
+                "revision": of("object", "With a standby: the `settings` and `models` that `member` runs, and whether that is `confirmed`."),
+                "outdated": of("boolean", "With a standby: whether `member` is known to lack a change."),
                 "switches": of("array", "With a standby: the last 20 switches, each with time_ms, from, to and cause."),
                 "model": of("string", "Its model or pipeline, or that of its first recipe. Empty if it has none."),
                 "region": or_null("array", "What the model gets of an image: left, top, right and bottom."),

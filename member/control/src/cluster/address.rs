@@ -11,7 +11,7 @@ use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use self::choice::{Choice, Interface, PeerCounts};
-pub use self::system::cards_for;
+pub use self::system::{cards_for, has_carrier};
 
 /// Addresses that are told to a machine that is to reach this member: it tries them in turn, and a line that a person
 /// carries must not wrap for ever.

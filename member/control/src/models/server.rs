@@ -197,6 +197,11 @@ impl PieceServer {
         (Arc::new(server), to_do)
     }
 
+    /// The desired state that this member has published.
+    pub fn desired(&self) -> Arc<DesiredState> {
+        self.desired.load_full()
+    }
+
     /// Sets what the other members can fetch: the versions here, and the desired state where it has changed.
     pub fn publish(&self, sources: BTreeMap<ContentHash, VersionSource>, desired: Option<Arc<DesiredState>>) {
         self.sources.store(Arc::new(sources));

@@ -19,7 +19,10 @@ use lineside_wire::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{compare, diagnostics};
+use super::{
+    applied::{Applied, PushedKeys},
+    compare, diagnostics,
+};
 use crate::authority::ca_key;
 
 /// The record, below the data directory.
@@ -119,6 +122,8 @@ pub struct SettingsStore {
     record: Record,
     /// The record as it is on disk.
     saved: Record,
+    /// The log of the last snapshot.
+    published: Option<RevisionLog>,
     lease_until: Instant,
     /// Offered revisions for this member whose signature it cannot verify, and whether each requires keys.
     unverified: BTreeMap<RevisionId, (InvalidRevision, bool)>,
@@ -155,6 +160,7 @@ impl SettingsStore {
             credentials,
             saved: record.clone(),
             record,
+            published: None,
             // A push that restarted this member needs a moment to find it again.
             lease_until: now + LEASE,
             unverified: BTreeMap::new(),
@@ -195,6 +201,21 @@ impl SettingsStore {
         let effects = self.effects;
         self.effects.reloads = false;
         effects
+    }
+
+    /// Returns a new snapshot if the log has changed, and no change is in progress.
+    pub(super) fn take_applied(&mut self) -> Option<Applied> {
+        let log = &self.record.log;
+        if self.published.as_ref() == Some(log) || self.pushed.is_new() {
+            return None;
+        }
+        let config = self.source.load().ok()?.config.into();
+        let selected = log.revisions().iter().filter(|revision| revision.selects(&self.labels));
+        let revisions = selected
+            .map(|it| (it.header.id.counter, PushedKeys::of(&it.text), log.is_applied(it.header.id)))
+            .collect();
+        self.published = Some(log.clone());
+        Some(Applied { config, revisions })
     }
 
     /// The settings that a push would give this member, if they can be read.

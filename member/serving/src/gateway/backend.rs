@@ -45,6 +45,7 @@ use super::{
     operators::Operators, own_node::OwnNodeOnly, readiness::checks, routing_policy::RoutingPolicy, tokenize,
     upload::Upload,
 };
+use crate::{rpc::service::MemberService, stations::Directory};
 
 /// What is kept of a caller's time for putting the responses together and sending them: nodes that are not done by then are
 /// told as such, where a caller that is told nothing would learn of none.
@@ -76,6 +77,8 @@ pub(crate) struct ClusterBackend {
     pub(crate) in_background: AtomicBool,
     /// Where models are kept that come by HTTP, until they are whole.
     pub data_dir: PathBuf,
+    /// Has the stations that confirm a change of a model. Only HTTP changes models through a gateway.
+    pub(crate) service: std::sync::Weak<MemberService>,
 }
 
 impl InferenceBackend for ClusterBackend {
@@ -179,7 +182,8 @@ impl ModelRegistry for ClusterBackend {
         Box::pin(async move {
             let cluster_state = Arc::clone(&self.cluster_state);
             let mesh = self.pool.transport().clone();
-            let upload = Upload::begin(&self.data_dir, (name, version, by), cluster_state, mesh).await?;
+            let mut upload = Upload::begin(&self.data_dir, (name, version, by), cluster_state, mesh).await?;
+            upload.stations = self.stations();
             Ok(Box::new(upload) as Box<dyn ModelUpload>)
         })
     }
@@ -326,6 +330,10 @@ impl JobBackend for ClusterBackend {
 }
 
 impl ClusterBackend {
+    pub(super) fn stations(&self) -> Option<Arc<Directory>> {
+        self.service.upgrade()?.stations.get()?.upgrade()
+    }
+
     /// The priority of calls that give way to all others, where a model knows any.
     fn lowest_priority(&self, model: &ModelName) -> u8 {
         let models = self.models();

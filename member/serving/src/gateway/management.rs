@@ -18,7 +18,7 @@ use lineside_wire::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
-use crate::gateway::backend::ClusterBackend;
+use crate::{gateway::backend::ClusterBackend, stations::standby::confirmation::PairChange};
 
 type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
@@ -67,7 +67,15 @@ impl Management for ClusterBackend {
 
     fn rollback(&self, params: RollbackParams, by: String, deadline: Instant) -> Later<'_, RollbackResult> {
         let order = RollbackOrder { name: params.name, to: params.to, by: Some(by) };
-        Box::pin(async move { self.ask_distributor(method::MODELS_ROLLBACK, &order, deadline).await })
+        Box::pin(async move {
+            let result: RollbackResult =
+                self.ask_distributor(method::MODELS_ROLLBACK, &order, deadline).await?;
+            if let Some(stations) = self.stations() {
+                let versions = result.rolled_back.iter().copied().collect();
+                PairChange::Withdrawn(&order.name, &versions).confirm_at(&stations, None).await?;
+            }
+            Ok(result)
+        })
     }
 
     fn check_rollback(&self, params: RollbackParams) -> Later<'_, RollbackCheck> {

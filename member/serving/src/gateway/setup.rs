@@ -95,6 +95,7 @@ impl GatewayRpcParts<'_> {
                 operators: Operators::of(self.service),
                 in_background: AtomicBool::new(false),
                 data_dir: gateway.data_dir.clone(),
+                service: std::sync::Weak::new(),
             };
             GatewayRpc::new(Arc::new(cluster), Arc::clone(&gateway.services))
         };
@@ -152,6 +153,7 @@ pub fn bind_gateway(config: &Config, roles: Roles, parts: ShardParts) -> Result<
             operators: Operators::of(service),
             in_background: AtomicBool::new(false),
             data_dir: of_shards.clone(),
+            service: Arc::downgrade(service),
         }))
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));

@@ -22,6 +22,8 @@ use lineside_mesh::{Destination, Mesh};
 use lineside_node::{received_path, received_steps};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 
+use crate::stations::{Directory, standby::confirmation::PairChange};
+
 /// Below the data directory: files that are not whole yet. It is emptied at each start.
 pub const UPLOADS_DIRECTORY: &str = "run/uploads";
 
@@ -59,6 +61,8 @@ pub struct Upload {
     buffer: BytesMut,
     /// The files that come with it, by name.
     attached: BTreeMap<String, PathBuf>,
+    /// Where the pairs are found that have to confirm it.
+    pub(super) stations: Option<Arc<Directory>>,
 }
 
 /// Deletes what an earlier run has left.
@@ -127,6 +131,7 @@ impl Upload {
             shared: None,
             buffer: BytesMut::new(),
             attached: BTreeMap::new(),
+            stations: None,
         })
     }
 
@@ -248,10 +253,14 @@ impl ModelUpload for Upload {
                 }
             };
             let result = sent.map_err(fault_of)?;
+            let manifest = result.manifest.to_string();
+            if let Some(stations) = &self.stations {
+                PairChange::Pushed(&self.name, result.version, &manifest).confirm_at(stations, None).await?;
+            }
             Ok(PushedModel {
                 name: self.name.to_string(),
                 version: result.version.to_string(),
-                manifest: result.manifest.to_string(),
+                manifest,
                 inherited,
             })
         })

@@ -186,6 +186,13 @@ impl Recorder {
         }
     }
 
+    /// Whether a station's results are to be recorded, and records or images are being lost.
+    pub(crate) fn is_failing_for(&self, station: &StationConfig) -> bool {
+        let is_recorded =
+            station.record || station.models().iter().any(|model| self.settings.load().includes(model));
+        is_recorded && self.problem().is_some()
+    }
+
     fn submit(&self, record: NewRecord) {
         match self.store.get() {
             Some(store) => store.submit(record),

@@ -84,6 +84,10 @@ impl StationBackend for Directory {
         self.check_virtual_ip()
     }
 
+    fn before_virtual_ip_check(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.hand_over_with_address())
+    }
+
     fn register_metrics(&self, registry: &mut Registry) {
         let pairs: Vec<_> = self.pairs().iter().map(|(name, pair)| (name.clone(), pair.metrics())).collect();
         let stations: Vec<_> =

@@ -2,9 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicUsize},
 };
 
+use lineside_disk::FileWorker;
+use lineside_gateway::{GatewayRpc, VirtualIp, commissioning::OfRecipe};
 use lineside_member_config::Config;
 use lineside_member_control::cluster::{local_member::LocalMember, state::ClusterState};
 use lineside_mesh::{Destination, Mesh};
@@ -14,8 +17,14 @@ use lineside_wire::{Fault, FaultCode};
 use tokio::sync::watch;
 
 use super::{
-    cameras::Cameras, image_watch::ImageWatch, metrics::Tally, placement::place, standby::pairs::Pair,
+    cameras::Cameras,
+    image_watch::ImageWatch,
+    metrics::Tally,
+    placement::place,
+    standby::{pairs::Pair, sources::Sources, store::Store},
 };
+
+type CountImages = fn(&Path, &OfRecipe) -> Option<usize>;
 
 pub struct Directory {
     pub local: Arc<LocalMember>,
@@ -26,6 +35,13 @@ pub struct Directory {
     pub(super) node: Option<Arc<NodeService>>,
     /// The stations here that have a standby, by name.
     pub(super) pairs: Mutex<BTreeMap<String, Pair>>,
+    pub(super) sources: OnceLock<Sources>,
+    store: Mutex<Store>,
+    pub(super) files: FileWorker,
+    pub(super) gateway: OnceLock<GatewayRpc>,
+    /// The most Modbus servers that another machine could serve at the virtual IP.
+    pub(super) best_other_rank: AtomicUsize,
+    pub(super) count_images: OnceLock<CountImages>,
     /// Those that run here, by name. The driver keeps it up to date.
     stations: Mutex<BTreeMap<String, LocalStation>>,
 }
@@ -71,8 +87,24 @@ impl Directory {
             cameras: Cameras::default(),
             node,
             pairs: Mutex::default(),
+            sources: OnceLock::new(),
+            store: Mutex::default(),
+            files: FileWorker::default(),
+            gateway: OnceLock::new(),
+            best_other_rank: AtomicUsize::new(0),
+            count_images: OnceLock::new(),
             stations: Mutex::default(),
         })
+    }
+
+    /// No other lock is taken while this one is held.
+    pub(super) fn store(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tests the state of keepalived's check. False without a gateway.
+    pub(super) fn virtual_ip(&self, test: impl FnOnce(&VirtualIp) -> bool) -> bool {
+        self.gateway.get().is_some_and(|gateway| test(&gateway.shared().virtual_ip))
     }
 
     pub(super) fn stations(&self) -> MutexGuard<'_, BTreeMap<String, LocalStation>> {

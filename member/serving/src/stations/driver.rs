@@ -63,7 +63,21 @@ impl Driver {
     /// Runs until the member is `closing`, and then stops its stations.
     pub async fn run(self, closing: CancellationToken) {
         let (found, survey) = watch::channel(Survey::default());
+        if let Some(gateway) = &self.gateway {
+            self.directory.gateway.get_or_init(|| gateway.clone());
+        }
+        self.directory.load_pairs().await;
+        let save = async {
+            while closing.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
+                self.directory.save_pairs(false).await;
+            }
+            // The stop has the last write.
+            std::future::pending::<()>().await;
+        };
         tokio::select! {
+            () = save => {}
+            () = self.directory.serve_locally() => {}
+            () = self.directory.follow_address_ranks() => {}
             () = self.supervise(&closing, &survey) => {}
             () = self.survey(&found) => {}
             () = self.directory.exchange_heartbeats() => {}
@@ -84,6 +98,8 @@ impl Driver {
                 () = closing.cancelled() => {}
             }
         }
+        self.directory.wait_for_address().await;
+        self.directory.save_pairs(true).await;
         self.reconcile(&mut running, &[]).await;
         self.directory.cameras.release_all().await;
     }
@@ -138,7 +154,7 @@ impl Driver {
         let settings = self.directory.config();
         let next = &*settings;
         let stops: Vec<_> = outdated
-            .map(|(name, (config, station, _))| async move {
+            .map(|(name, (config, station, observer))| async move {
                 let is_kept = next
                     .stations
                     .iter()
@@ -151,9 +167,10 @@ impl Driver {
                 }
                 self.directory.stations().remove(&name);
                 tracing::info!(station = name, "a station stopped");
+                (name, observer)
             })
             .collect();
-        join_all(stops).await;
+        let stopped = BTreeMap::from_iter(join_all(stops).await);
         self.directory.keep_pairs(wanted);
         for config in wanted {
             if let Some((current, station, observer)) = running.get_mut(&config.name) {
@@ -172,13 +189,21 @@ impl Driver {
                 if let Some(local) = self.directory.stations().get_mut(&config.name) {
                     local.awaited = awaited;
                 }
+                if let Some(pair) = self.directory.pairs().get_mut(&config.name) {
+                    pair.cannot_record = recorder.is_failing_for(current);
+                }
                 continue;
             }
             let inspector = GatewayInspector {
                 gateway: GatewayRpc::clone(if config.standby.is_some() { own_node_gateway } else { gateway }),
                 cluster_state: Arc::clone(&self.directory.cluster_state),
+                pairs: config.standby.is_some().then(|| Arc::downgrade(&self.directory)),
             };
-            let quality = gateway.shared().metrics.quality.station(&config.name, &config.models());
+            let quality = match stopped.get(&config.name) {
+                // A restart for new settings keeps the last hour's counts.
+                Some(before) => before.tally.quality_for(config),
+                None => gateway.shared().metrics.quality.station(&config.name, &config.models()),
+            };
             let tally = Arc::new(Tally::new(quality));
             // Its first part must find the store open.
             recorder.apply().await;
@@ -216,7 +241,13 @@ impl Driver {
             settings.serves(recipe, roster.models())
                 && (next.standby.is_none() || settings.serves(recipe, &[]) || is_here())
         };
-        let mut recipes = next.all_recipes().into_values();
+        // Waiting for a model that is yet to be pushed would part a pair as soon as one member restarts.
+        let is_ahead = |number: &u16, recipe: &Recipe| {
+            let is_known = roster.models().iter().any(|model| model.name.as_str() == recipe.model);
+            next.standby.is_some() && !before.contains_key(number) && !is_known
+        };
+        let mut recipes =
+            next.all_recipes().into_iter().filter_map(|(number, it)| (!is_ahead(&number, &it)).then_some(it));
         let missing =
             recipes.find(|recipe| !before.values().any(|old| old.has_model_of(recipe)) && !serves(recipe))?;
         Some(format!("it goes on with its earlier settings, since {}", problems::unserved(&missing)))

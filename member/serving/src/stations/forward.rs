@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{
     Directory,
-    standby::takeover::{Heartbeat, Order},
+    standby::heartbeat::{Heartbeat, Order},
 };
 
 /// The params of `stations.forward`. Without any, it lists.
@@ -26,6 +26,9 @@ pub(super) struct Forward {
     pub(super) image: Option<ImageParams>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) heartbeat: Option<HeartbeatParams>,
+    /// The station and the recipe whose teaching images are counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) teaching: Option<(String, u16)>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -62,6 +65,9 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
             },
             Ok(Forward { heartbeat: Some(HeartbeatParams { station, order }), .. }) => {
                 Ok(json!(directory.heartbeat_here(&station, order)))
+            }
+            Ok(Forward { teaching: Some((station, recipe)), .. }) => {
+                Ok(json!(directory.images_here(station, recipe).await))
             }
             Ok(Forward { .. }) => Ok(directory.rows_here().into()),
             Err(fault) => Err(fault),

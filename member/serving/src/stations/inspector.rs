@@ -1,23 +1,25 @@
 //! Sends a station's images through the gateway's inference service, with its failover, routes, metrics and log.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use lineside_gateway::{GatewayRpc, worker_pool};
 use lineside_member_control::cluster::state::ClusterState;
 use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, ModelResponse};
 use lineside_wire::{Fault, FaultCode, Parameters, image_check};
 
-use super::{problems, region, threshold};
+use super::{Directory, problems, region, threshold};
 
 #[derive(Clone)]
 pub(super) struct GatewayInspector {
     pub(super) gateway: GatewayRpc,
     pub(super) cluster_state: Arc<ClusterState>,
+    /// Set for a station with a standby.
+    pub(super) pairs: Option<Weak<Directory>>,
 }
 
 impl Inspector for GatewayInspector {
     fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<ModelResponse, InspectError>> {
-        let Self { gateway, cluster_state } = self.clone();
+        let Self { gateway, cluster_state, pairs } = self.clone();
         Box::pin(async move {
             let InspectRequest { station, config, recipe, mut image, deadline, .. } = request;
             let mut warning = None;
@@ -32,6 +34,10 @@ impl Inspector for GatewayInspector {
                 .inspect(Some(station.as_str()), model, image, Parameters::new(), deadline)
                 .await
                 .map_err(classify)?;
+            if let Some(why) = pairs.and_then(|directory| directory.upgrade()?.pairs().get(&station)?.veto())
+            {
+                return Err(InspectError::Unavailable(format!("this member gives no verdict, since {why}")));
+            }
             let version = version.to_string();
             if let Some(why) =
                 problems::of_version(&config, &recipe, cluster_state.roster().models(), &version)

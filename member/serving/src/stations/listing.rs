@@ -22,10 +22,11 @@ use super::{
     placement::{place, place_any},
     problems,
     rows::{Row, find, merge_pairs, row, text},
+    standby::virtual_ip::address_warning,
 };
 
 /// Longest wait for a member's list of stations: it has nothing to look for.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Directory {
     /// Returns the stations of the settings here whose member responds, and does not list them.
@@ -131,6 +132,7 @@ impl Directory {
                 fields["standby"] =
                     json!({"member": standby, "ready": false, "reason": "it does not respond"});
                 fields["active"] = false.into();
+                fields["warnings"] = json!(Vec::from_iter(address_warning(&self.config(), station)));
                 fields["switches"] = json!([]);
             }
             list.stations.push(row(fields, false));

@@ -24,11 +24,25 @@ use crate::quality;
 /// Upper bounds of the buckets, in seconds: from a small model behind a fast camera to far beyond the default deadline.
 const BUCKETS: [f64; 13] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0];
 
+/// The errors that may be due to this machine or its cable, and not to the part or the recipe.
+const MACHINE_ERRORS: [ErrorCode; 8] = [
+    ErrorCode::CameraDown,
+    ErrorCode::NoImage,
+    ErrorCode::FrozenImage,
+    ErrorCode::OldImage,
+    ErrorCode::DamagedImage,
+    ErrorCode::Overloaded,
+    ErrorCode::InferenceFailed,
+    ErrorCode::Deadline,
+];
+
 /// What a station's own counts lack.
 #[derive(Debug)]
 pub(crate) struct Tally {
     /// Every reason from the start, so that the first error shows as an increase.
     errors: BTreeMap<&'static str, AtomicU64>,
+    /// Since the last verdict, of [`MACHINE_ERRORS`].
+    errors_in_a_row: AtomicU64,
     durations: Histogram,
     quality: ArcSwap<StationQuality>,
 }
@@ -36,16 +50,29 @@ pub(crate) struct Tally {
 impl Tally {
     pub(super) fn new(quality: StationQuality) -> Self {
         let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
-        Self { errors, durations: Histogram::new(BUCKETS), quality: ArcSwap::from_pointee(quality) }
+        Self {
+            errors,
+            errors_in_a_row: AtomicU64::new(0),
+            durations: Histogram::new(BUCKETS),
+            quality: ArcSwap::from_pointee(quality),
+        }
     }
 
     /// Counts for the models of these settings from now on.
     pub(super) fn follow(&self, config: &StationConfig) {
-        let next = self.quality.load().with_models(&config.name, &config.models());
-        self.quality.store(Arc::new(next));
+        self.quality.store(Arc::new(self.quality_for(config)));
+    }
+
+    pub(super) fn quality_for(&self, config: &StationConfig) -> StationQuality {
+        self.quality.load().with_models(&config.name, &config.models())
+    }
+
+    pub(super) fn errors_in_a_row(&self) -> u64 {
+        self.errors_in_a_row.load(Ordering::Relaxed)
     }
 
     pub(super) fn stand_by(&self) {
+        self.errors_in_a_row.store(0, Ordering::Relaxed);
         self.quality.load().stand_by();
     }
 }
@@ -54,6 +81,12 @@ impl Observer for Tally {
     fn observe(&self, inspection: &Inspection) {
         self.quality.load().observe(&inspection.model, quality::part(inspection), Instant::now());
         self.durations.observe(inspection.total.as_secs_f64());
+        match inspection.result.error() {
+            Some(code) => {
+                _ = self.errors_in_a_row.fetch_add(MACHINE_ERRORS.contains(&code).into(), Ordering::Relaxed);
+            }
+            None => self.errors_in_a_row.store(0, Ordering::Relaxed),
+        }
         if let Some(count) = inspection.error.as_ref().and_then(|error| self.errors.get(error.name)) {
             count.fetch_add(1, Ordering::Relaxed);
         }

@@ -30,6 +30,7 @@ pub mod problems;
 mod region;
 mod rows;
 pub mod standby;
+mod teaching_images;
 mod threshold;
 mod triggers;
 

@@ -1,17 +1,27 @@
 //! Stations with a standby: both members run one, and each polls the other's heartbeat.
 //!
 //! ```text
-//! own node, settings ─► hash ─┐
-//! the station ────────────────┼─► pairs ⇄ takeover ─► the station, status, keepalived's check
-//! the other's heartbeat ──────┘     ▲
-//! a call, a switch, a shutdown ─► switch
-//! a push ─► changes
+//! own node, settings ─► hash, sources ─┐          store
+//! the station ─────────────────────────┼─► pairs ⇄ takeover ─► the station, report, virtual_ip
+//! the other's heartbeat ───────────────┘     ▲        └ revision, isolation, impairment
+//! a call, a shutdown, local ─► switch ───────┘
+//! a push ─► changes: may it be made? ─► confirmation: has it arrived?
 //! ```
 //!
-//! `hash` and `takeover` are pure. Nothing is stored, so a member that restarts knows that it may have missed a change.
+//! `hash`, `takeover` and the three below it are pure.
 
 pub mod changes;
+pub mod confirmation;
 mod hash;
+pub(super) mod heartbeat;
+mod impairment;
+mod isolation;
+pub mod local;
 pub(super) mod pairs;
+mod report;
+mod revision;
+pub(super) mod sources;
+pub(super) mod store;
 pub mod switch;
-pub(super) mod takeover;
+mod takeover;
+pub mod virtual_ip;

@@ -23,8 +23,9 @@ use tracing::Instrument;
 use super::frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation, is_write};
 use crate::{
     config::ModbusServerConfig,
+    driver::Request,
     plc::Link,
-    registers::{RECIPE, REGISTERS_MAX, Write},
+    registers::{RECIPE, REGISTERS_MAX, RESULT, Write},
 };
 
 /// Open connections. One more closes the one that was silent longest, which a pulled cable may have left behind.
@@ -232,7 +233,7 @@ impl Server {
         let Operation { write, read } = Operation::parse(body)?;
         let mut memory = self.memory.lock().await;
         let settings = self.link.config();
-        let map = settings.register_map();
+        let (map, has_standby) = (settings.register_map(), settings.standby.is_some());
         let read = read.map(|read| self.offsets(&read, 0..map.length())).transpose()?;
         if !map.has_recipes {
             // The PLC can no longer change it, and it would count again when recipes return.
@@ -256,7 +257,12 @@ impl Server {
             // The response waits for this, so no read after a trigger sees the result of the part before.
             self.link.apply_signals(signals, settings).await.ok_or(Exception::ServerDeviceFailure)?;
         }
-        let (mut all, Write { offset, values }) = (memory.registers, map.encode(&self.link.signals.borrow()));
+        let signals = *self.link.signals.borrow();
+        let reads_result = has_standby && read.as_ref().is_some_and(|read| read.contains(&RESULT.into()));
+        if let Some(deadline) = signals.deadline.filter(|_| reads_result) {
+            drop(self.link.requests.send(Request::Delivered(deadline)).await);
+        }
+        let (mut all, Write { offset, values }) = (memory.registers, map.encode(&signals));
         all[offset.into()..][..values.len()].copy_from_slice(&values);
         Ok(read.map(|read| all[read].to_vec()).unwrap_or_default())
     }

@@ -36,6 +36,16 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
     described.collect()
 }
 
+/// Returns whether a card other than loopback has this address, and a link.
+pub fn has_carrier(ip: IpAddr) -> bool {
+    let is_up =
+        |card: &if_addrs::Interface| matches!(card.oper_status, IfOperStatus::Up | IfOperStatus::Unknown);
+    // A failure to list the cards, as without file descriptors, is no pulled cable.
+    !ip.is_loopback()
+        && if_addrs::get_if_addrs()
+            .map_or(true, |cards| cards.iter().any(|card| card.ip() == ip && is_up(card)))
+}
+
 /// Returns the name and the address of each card that has another address in the subnet of `ip`.
 pub fn cards_for(ip: IpAddr) -> Vec<(String, IpAddr)> {
     let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();

@@ -14,7 +14,7 @@ use lineside_wire::{
 };
 use serde::Deserialize;
 
-use super::{pairs::mode, takeover::Mode};
+use super::{heartbeat::Heartbeat, pairs::mode, takeover::Mode};
 use crate::stations::{Directory, placement::place};
 
 /// Serves a push, a rollback or a removal of a model, unless a member of a station that uses it would miss that, or
@@ -128,11 +128,11 @@ impl Directory {
     async fn require_both(&self, station: &StationConfig) -> Result<(), String> {
         let members = [station.member.as_str(), station.standby.as_deref().unwrap_or_default()];
         let beats = self.heartbeats(&station.name, members).await;
-        let Some(absent) = beats.iter().position(Option::is_none) else { return Ok(()) };
+        let Some(absent) = would_miss_change(&beats) else { return Ok(()) };
         let roster = self.cluster_state.roster();
         // Nobody is left to confirm anything.
         let are_gone = members.iter().all(|member| known(member, roster.rows()).is_none());
-        if are_gone || beats.iter().flatten().any(|beat| beat.is_confirmed) {
+        if are_gone {
             return Ok(());
         }
         Err(format!(
@@ -156,6 +156,13 @@ impl Directory {
         };
         config.stations.iter().filter(|station| station.standby.is_some()).filter_map(uses).collect()
     }
+}
+
+/// The index of a member that does not respond, unless the other may take changes alone. Pure.
+pub(super) fn would_miss_change(beats: &[Option<Heartbeat>; 2]) -> Option<usize> {
+    // An outdated member cannot be confirmed, so the change that repairs it has to come first.
+    let takes_changes = beats.iter().flatten().any(|beat| beat.is_confirmed || beat.is_outdated());
+    beats.iter().position(Option::is_none).filter(|_| !takes_changes)
 }
 
 /// The member with this name or id, also while it is away.

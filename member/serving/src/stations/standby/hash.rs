@@ -10,28 +10,32 @@ use lineside_wire::fingerprint;
 pub(super) struct Hasher {
     /// The last fingerprint of each model.
     known: BTreeMap<String, String>,
-    /// Whether all models have served at once. Until then, a hash would lock out the other member.
+    /// Whether its models have loaded once. Until then, a hash would lock out the other member.
     has_hash: bool,
 }
 
 impl Hasher {
-    /// Returns the hash, which is not 0, and why a model cannot inspect. `find` has the fingerprints of the own node.
+    /// Returns the hash, which is not 0, and why no model can inspect. `find` has the fingerprints of the own node.
     pub(super) fn update(
         &mut self,
         Judging { settings, models }: Judging,
+        is_loading: bool,
         find: impl Fn(&str) -> Result<String, String>,
     ) -> (Option<u32>, Option<String>) {
-        let mut problem = None;
+        let mut missing = Vec::new();
         self.known.retain(|name, _| models.contains_key(name));
         for (name, has_stand_in) in &models {
             match find(name) {
                 Ok(found) => drop(self.known.insert(name.clone(), found)),
                 Err(_) if *has_stand_in => drop(self.known.remove(name)),
                 // A model that fails is no change: with another hash, the standby could not take over.
-                Err(why) => problem = Some(format!("its own node does not serve the model {name} ({why})")),
+                Err(why) => missing.push(format!("its own node does not serve the model {name} ({why})")),
             }
         }
-        self.has_hash |= problem.is_none();
+        // A recipe without its model stops only its own product.
+        let has_any = missing.len() < models.len();
+        self.has_hash |= missing.is_empty() || has_any && !is_loading;
+        let problem = missing.pop().filter(|_| !has_any || !self.has_hash);
         let contents = models.keys().map(|name| self.known.get(name).map_or("", String::as_str));
         let whole = u64::from_str_radix(&fingerprint([settings.as_str()].into_iter().chain(contents)), 16);
         let hash = whole.map_or(0, |whole| ((whole >> 32) ^ whole) as u32).max(1);
@@ -49,7 +53,7 @@ mod tests {
             Judging { settings: settings.to_owned(), models: [("part".to_owned(), has_stand_in)].into() };
         let find =
             |_: &str| if content.is_empty() { Err("loading".to_owned()) } else { Ok(content.to_owned()) };
-        let (hash, problem) = hasher.update(judging, find);
+        let (hash, problem) = hasher.update(judging, false, find);
         (hash, problem.is_none())
     }
 
@@ -75,9 +79,22 @@ mod tests {
                 let found: Result<&str, &str> = if name == "a" { first } else { Ok(second) };
                 found.map(str::to_owned).map_err(str::to_owned)
             };
-            hasher.update(Judging { settings: String::new(), models }, find).0
+            hasher.update(Judging { settings: String::new(), models }, false, find).0
         });
         assert!(after.is_some() && after != before);
+    }
+
+    #[test]
+    fn missing_model_stops_the_others_only_while_the_member_starts() {
+        let mut hasher = Hasher::default();
+        let can_inspect = [true, false].map(|is_loading| {
+            let models = ["a", "b"].map(|name| (name.to_owned(), false)).into();
+            let find = |name: &str| if name == "a" { Ok("v1".to_owned()) } else { Err("unknown".to_owned()) };
+            let (hash, problem) =
+                hasher.update(Judging { settings: String::new(), models }, is_loading, find);
+            (hash.is_some(), problem.is_none())
+        });
+        assert_eq!(can_inspect, [(false, false), (true, true)]);
     }
 
     #[test]

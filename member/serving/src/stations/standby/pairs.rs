@@ -2,27 +2,29 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use lineside_gateway::{stations::OF_STANDBY, time::unix_ms};
+use lineside_gateway::time::unix_ms;
 use lineside_member_config::Config;
-use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, Status, TriggerConfig};
+use lineside_member_control::cluster::address::has_carrier;
+use lineside_station::{Counts, PairStatus, StationConfig, StationHandle, TriggerConfig};
 use lineside_wire::{ModelName, ModelVersion, wall_clock};
-use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
+    confirmation::Running,
     hash::Hasher,
-    takeover::{Condition, Heartbeat, INTERVAL, Mode, Order, Takeover},
+    heartbeat::{Condition, Heartbeat, Order},
+    isolation::Connectivity,
+    sources::pins,
+    takeover::{INTERVAL, Mode, Takeover},
+    virtual_ip,
 };
-use crate::stations::{
-    Directory,
-    metrics::{PairMetrics, Tally},
-    placement::place,
-};
+use crate::stations::{Directory, metrics::Tally};
 
 /// How long a PLC's last request to a Modbus server counts. Its connection outlasts a virtual IP that has moved.
 const PLC_SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -33,9 +35,16 @@ const PROBLEM_CHARS_MAX: usize = 200;
 /// This member's side of a station with a standby. It outlasts the station's restart for new settings.
 pub(crate) struct Pair {
     pub(super) takeover: Takeover,
-    handle: StationHandle,
+    pub(super) handle: StationHandle,
     tally: Arc<Tally>,
     hasher: Hasher,
+    pub(super) running: Running,
+    /// Whether it has heard of a push that it does not run.
+    pub(super) is_behind: bool,
+    pub(super) warnings: Vec<String>,
+    pub(crate) cannot_record: bool,
+    /// The own address at which the other member was last in contact, and whether its card has lost its carrier.
+    link: Option<(IpAddr, bool)>,
 }
 
 impl Pair {
@@ -45,65 +54,22 @@ impl Pair {
             && mode(config) == self.takeover.mode()
     }
 
-    /// Whether the station stays available without this member.
-    pub(crate) fn is_dispensable(&self) -> bool {
-        !self.takeover.own.is_active || self.obstacle().is_none()
+    /// Why this member judges no part, although its PLC may trigger one.
+    pub(crate) fn veto(&self) -> Option<String> {
+        self.takeover.veto()
     }
 
-    /// Why the standby is not ready. That is the other member, unless it is the active one.
-    fn obstacle(&self) -> Option<String> {
-        let own = &self.takeover.own;
-        let Some(peer) = self.takeover.peer() else { return Some("it does not respond".to_owned()) };
-        let (active, standby) = if peer.is_active && !own.is_active { (peer, own) } else { (own, peer) };
-        standby.failover_obstacle(active.condition.hash)
-    }
-
-    /// Makes this member's status that of the pair.
-    pub(crate) fn complete(&self, status: &mut Status) {
-        let Takeover { own, names: [_, other], .. } = &self.takeover;
-        let [triggers, ok, nok, errors, missed] = self.takeover.counts(counts(status.counts));
-        status.counts = Counts { triggers, ok, nok, errors, missed };
-        if own.is_active {
-            let warning = |why: String| format!("{OF_STANDBY}{other} is not ready, since {why}");
-            status.warnings.extend(self.obstacle().map(warning));
-        } else if self.takeover.is_served() {
-            // The active member reports them, as a warning.
-            status.problems.clear();
+    fn check_link(&mut self, own: IpAddr) {
+        if self.takeover.mode() == Mode::Plc {
+            return;
+        }
+        // A member without its cable moves to another card, if it has one.
+        let may_move = self.link.is_none() || self.takeover.peer().is_some();
+        self.link = if may_move && has_carrier(own) {
+            Some((own, false))
         } else {
-            let why = match self.takeover.peer() {
-                peer if self.takeover.mode() == Mode::Plc
-                    && peer.is_none_or(|peer| peer.condition.hash == own.condition.hash) =>
-                {
-                    "the PLC selects neither: check that it runs the redundant program".to_owned()
-                }
-                Some(_) => {
-                    "the two do not have the same models and settings: see `lineside models`".to_owned()
-                }
-                None => format!("this one may have missed a change: start {other}, or disconnect it"),
-            };
-            status.problems.push(format!(
-                "no member is active, since {why}; to confirm a member's models and settings, run `lineside stations \
-                 switch {} --force --to MEMBER`",
-                status.name
-            ));
-        }
-    }
-
-    /// Adds the pair's fields to a row of `stations.list`.
-    pub(crate) fn describe(&self, fields: &mut Value) {
-        let (Takeover { own, names: [_, other], .. }, reason) = (&self.takeover, self.obstacle());
-        fields["active"] = own.is_active.into();
-        fields["term"] = own.term.into();
-        fields["standby"] = json!({"member": other, "ready": reason.is_none(), "reason": reason});
-        fields["switches"] = json!(own.switches);
-    }
-
-    pub(crate) fn metrics(&self) -> PairMetrics {
-        PairMetrics {
-            is_active: self.takeover.own.is_active,
-            is_standby_ready: self.obstacle().is_none(),
-            takeovers: self.takeover.takeovers,
-        }
+            self.link.map(|(ip, _)| (ip, !has_carrier(ip)))
+        };
     }
 }
 
@@ -125,11 +91,24 @@ impl Directory {
         let Some(other) = config.standby.clone() else { return };
         let (name, names) = (config.name.clone(), [config.member.clone(), other]);
         let mut pairs = self.pairs();
-        let (takeover, hasher) = match pairs.remove(&name) {
-            Some(before) => (before.takeover, before.hasher),
-            None => (Takeover::new(mode(&config), names, Instant::now()), Hasher::default()),
+        let mut pair = if let Some(before) = pairs.remove(&name) {
+            Pair { handle, tally, ..before }
+        } else {
+            let stored = self.store().loaded.remove(&name).filter(|stored| stored.members == names);
+            let takeover = Takeover::new(mode(&config), names, stored.unwrap_or_default(), Instant::now());
+            let (hasher, running, warnings) = Default::default();
+            Pair {
+                takeover,
+                handle,
+                tally,
+                hasher,
+                running,
+                warnings,
+                is_behind: false,
+                cannot_record: false,
+                link: None,
+            }
         };
-        let mut pair = Pair { takeover, handle, tally, hasher };
         self.step(&mut pair);
         pairs.insert(name, pair);
     }
@@ -138,13 +117,15 @@ impl Directory {
     pub(crate) fn next_hash(&self, next: &Config, name: &str) -> u32 {
         let Some(station) = next.stations.iter().find(|station| station.name == name) else { return 0 };
         Hasher::default()
-            .update(next.judging(station), |model| self.fingerprints(station, model))
+            .update(next.judging(station), true, |model| self.fingerprints(station, model))
             .0
             .unwrap_or(0)
     }
 
     /// This member's heartbeat, after an order.
     pub(crate) fn heartbeat_here(&self, station: &str, order: Option<Order>) -> Option<Heartbeat> {
+        let rank =
+            if self.virtual_ip(|address| address.may_hold(Instant::now())) { self.address_rank() } else { 0 };
         let mut pairs = self.pairs();
         let pair = pairs.get_mut(station)?;
         self.step(pair);
@@ -153,7 +134,7 @@ impl Directory {
             pair.takeover.order(order, Instant::now());
             self.step(pair);
         }
-        Some(pair.takeover.own.clone())
+        Some(Heartbeat { address_rank: Some(rank), ..pair.takeover.own.clone() })
     }
 
     /// Polls the other member of each pair, with one poll at a time. Never returns.
@@ -169,6 +150,7 @@ impl Directory {
             let mut pairs = self.pairs();
             let Some(response) = response else {
                 for (name, pair) in &mut *pairs {
+                    pair.check_link(self.local.state().address.ip());
                     self.step(pair);
                     if polled.insert(name.clone()) {
                         polls.push(self.poll(name.clone(), pair.takeover.names[1].clone()));
@@ -193,34 +175,22 @@ impl Directory {
         Poll { station, asked, beat }
     }
 
-    /// Whether keepalived may give this machine the virtual IP, which a PLC uses to reach a pair of Modbus servers.
-    pub(crate) fn check_virtual_ip(&self) -> Option<Result<(), String>> {
-        let (config, roster, pairs) = (self.config(), self.cluster_state.roster(), self.pairs());
-        let is_behind = |it: &&StationConfig| {
-            it.standby.is_some() && matches!(it.trigger, TriggerConfig::ModbusServer(_))
-        };
-        // It fails only in favour of another member: otherwise HTTP would lose the address, too.
-        let check = |station: &StationConfig| {
-            let is_present = |member: &str| !self.is_here(member) && place(member, roster.rows()).is_ok();
-            let gives_way =
-                match pairs.get(&station.name).map(|pair| (&pair.takeover.own, pair.takeover.peer())) {
-                    Some((own, _)) if own.is_active || own.condition.is_inspecting || own.is_ready() => false,
-                    Some((_, Some(peer))) => peer.is_active,
-                    Some((_, None)) | None => station.members().any(is_present),
-                };
-            if gives_way {
-                Err(format!("the station {} is served by another member", station.name))
-            } else {
-                Ok(())
-            }
-        };
-        config.stations.iter().filter(is_behind).map(check).reduce(Result::and)
-    }
-
     fn step(&self, pair: &mut Pair) {
-        let Pair { takeover, handle, tally, hasher } = pair;
+        let Pair { takeover, handle, tally, hasher, .. } = pair;
         let (config, own, status, now) = (self.config(), handle.config(), handle.status(), Instant::now());
-        let (hash, of_models) = hasher.update(config.judging(&own), |model| self.fingerprints(&own, model));
+        let (judging, is_loading) = (config.judging(&own), !self.local.is_loaded());
+        let (revision, in_use) = self.revision(&config, &own, &judging);
+        let (hash, of_models) = hasher.update(judging, is_loading, |model| self.fingerprints(&own, model));
+        (pair.is_behind, pair.running) = (self.is_behind(&in_use), in_use);
+        let unsaved = self
+            .store()
+            .failure
+            .as_ref()
+            .map(|why| format!("{} cannot store the pair's state: {why}", own.member));
+        pair.warnings = unsaved.into_iter().chain(virtual_ip::address_warning(&config, &own)).collect();
+        if let Some((hash, read)) = handle.peer_hash(takeover.needs_peer_hash()) {
+            takeover.see_peer_hash(hash, read);
+        }
         let running =
             handle.pair().filter(|side| side.has_changed().is_ok()).map(|side| side.borrow().clone());
         let PairStatus { is_active, problem, cause } = running.unwrap_or_else(|| PairStatus {
@@ -239,16 +209,21 @@ impl Directory {
             deselection: cause.filter(|_| is_selected_by_plc).map(shorten),
             counts: counts(status.counts),
             time_ms: unix_ms(wall_clock()),
+            revision,
+            errors_in_a_row: tally.errors_in_a_row(),
+            cannot_record: pair.cannot_record,
+            awaits_address: is_active
+                && virtual_ip::is_behind(&own)
+                && self.virtual_ip(|address| address.is_checked(now)),
+            connectivity: Connectivity {
+                is_link_down: pair.link.is_some_and(|(_, is_down)| is_down),
+                is_camera_down: matches!(status.camera.state, "down" | "stalled"),
+                frames: status.camera.frames,
+                triggers: status.counts.triggers,
+            },
         };
         takeover.step(condition, now);
-        handle.update_pair(|input| {
-            (input.hash, input.problem) = (hash.unwrap_or(0), of_models);
-            // Without a PLC that selects, the other takes over first, and this one finishes its part unless it is outdated.
-            input.hand_over =
-                if is_selected_by_plc { takeover.own.is_handing_over } else { takeover.own.is_current };
-            input.is_confirmed = takeover.is_confirming();
-            input.may_be_active = takeover.own.is_active;
-        });
+        handle.update_pair(|input| *input = takeover.input(of_models));
         if !takeover.own.is_active {
             tally.stand_by();
         }
@@ -256,13 +231,7 @@ impl Directory {
 
     /// What this member's own node would judge by. Another node may be lost with the active member.
     fn fingerprints(&self, station: &StationConfig, model: &str) -> Result<String, String> {
-        let recipes = station.all_recipes().into_values().filter(|recipe| recipe.model == model);
-        let mut versions = BTreeSet::from_iter(recipes.map(|recipe| recipe.version));
-        // A route's target is in no recipe.
-        if versions.is_empty() {
-            versions.insert(None);
-        }
-        versions.into_iter().map(|version| self.fingerprint(model, version)).collect()
+        pins(station, model).into_iter().map(|version| self.fingerprint(model, version)).collect()
     }
 
     pub(crate) fn fingerprint(&self, model: &str, version: Option<u64>) -> Result<String, String> {
@@ -283,6 +252,6 @@ pub(super) fn mode(config: &StationConfig) -> Mode {
     if matches!(config.trigger, TriggerConfig::PlcClient(_)) { Mode::Plc } else { Mode::Heartbeat }
 }
 
-fn counts(Counts { triggers, ok, nok, errors, missed }: Counts) -> [u64; 5] {
+pub(super) fn counts(Counts { triggers, ok, nok, errors, missed }: Counts) -> [u64; 5] {
     [triggers, ok, nok, errors, missed]
 }

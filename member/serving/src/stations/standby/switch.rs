@@ -9,8 +9,9 @@ use lineside_wire::{Fault, FaultCode, PayloadBuilder, decode_part};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    heartbeat::{Heartbeat, Order},
     pairs::Pair,
-    takeover::{Heartbeat, INTERVAL, ORDER_TIMEOUT, Order, TIMEOUT},
+    takeover::{INTERVAL, ORDER_TIMEOUT, TIMEOUT},
 };
 use crate::stations::{Directory, placement::place};
 
@@ -31,9 +32,20 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
 }
 
 impl Directory {
-    /// Has this member's stations hand over to their standbys, and waits for that.
+    /// Has this member's stations hand over to their standbys, and waits for that. Those behind the virtual IP
+    /// go on until the gateway releases it.
     pub async fn hand_over(&self) {
         self.pairs().values_mut().for_each(|pair| pair.takeover.own.is_leaving = true);
+        self.wait_for_handover(HANDOVER_TIMEOUT, |pair| !moves_with_address(pair)).await;
+    }
+
+    /// Waits until the stations behind the virtual IP have moved with it.
+    pub(crate) async fn wait_for_address(&self) {
+        let within = self.config().member.drain_within;
+        self.wait_for_handover(within, moves_with_address).await;
+    }
+
+    async fn wait_for_handover(&self, within: Duration, is_meant: impl Fn(&Pair) -> bool) {
         let is_waiting = |pair: &Pair| {
             let (own, roster) = (&pair.takeover.own, self.cluster_state.roster());
             // One that is not ready may be about to be, as in a rolling restart.
@@ -42,7 +54,7 @@ impl Directory {
                 None => place(&pair.takeover.names[1], roster.rows())
                     .is_ok_and(|row| row.member.as_ref().is_some_and(|member| !member.draining)),
             };
-            has_successor && (own.is_active || own.condition.is_inspecting)
+            is_meant(pair) && has_successor && (own.is_active || own.condition.is_inspecting)
         };
         let is_any_waiting = || self.pairs().values().any(is_waiting);
         if !is_any_waiting() {
@@ -55,7 +67,7 @@ impl Directory {
             // The successor's next poll fetches the cause.
             sleep(2 * INTERVAL).await;
         };
-        if timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
+        if timeout(within, handed_over).await.is_err() {
             tracing::warn!("a station's standby did not take over before the shutdown");
         }
     }
@@ -139,8 +151,12 @@ impl Directory {
     }
 }
 
+fn moves_with_address(Pair { takeover, .. }: &Pair) -> bool {
+    takeover.own.condition.awaits_address && takeover.peer().is_some_and(Heartbeat::is_ready)
+}
+
 /// The index of the member that shall be active, or why there is none. Pure.
-fn choose(
+pub(super) fn choose(
     members: [&str; 2],
     beats: &[Option<Heartbeat>; 2],
     to: Option<&str>,
@@ -161,11 +177,12 @@ fn choose(
     let (member, other) = (members[target], members[1 - target]);
     let Some(beat) = &beats[target] else { return Err(format!("{member} does not respond")) };
     let obstacle = match &beats[1 - target] {
+        _ if beat.is_outdated() => beat.outdated(),
         _ if beat.is_active => None,
         // Whatever its state: the change that repairs it needs this confirmation.
         None if force => None,
         Some(_) if force => beat.obstacle(None),
-        Some(active) if active.is_active => beat.obstacle(active.condition.hash),
+        Some(active) if active.is_active => beat.obstacle(Some(&active.condition)),
         Some(_) | None => Some(format!(
             "{other} is not active, and {member} may have missed a change; if it has not, confirm that with --force"
         )),

@@ -1,16 +1,27 @@
 //! Decides from a pair's heartbeats whether this member is the active one. Pure.
 //!
 //! Two members that lose each other are both active. That is safe for calls and Modbus servers, since each trigger
-//! reaches only one, as long as they judge alike. So a member keeps the hash that the pair last agreed on, is active with
-//! no other, and forgets it whenever it may have missed a change. Where a PLC selects, this only follows.
+//! reaches only one, as long as they judge alike. So a member is active only with what the pair last agreed on or a newer
+//! revision, and forgets that agreement whenever it may have missed a change. Where a PLC selects, this follows, and tells
+//! the PLC whether another hash is older or newer.
 
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
+use lineside_station::PairInput;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use super::{
+    heartbeat::{Condition, Heartbeat, Order, Switch},
+    impairment::Impairment,
+    isolation::Isolation,
+    revision::Revision,
+};
 
 /// Interval of steps and polls.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
@@ -24,6 +35,15 @@ pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the active member may be unable to inspect, or none may be active, as while new settings are applied.
 const GRACE: Duration = Duration::from_secs(1);
 
+/// Longest orderly restart, or freeze, after which a member that was active alone goes on.
+pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
+
+/// How long a standby relies on the other's hash after it has heard it, or read it in the PLC.
+const HASH_LEASE: Duration = Duration::from_secs(3);
+
+/// How long a member runs a change alone before it confirms it: the other's lease has ended, or it has noticed its isolation.
+const UNHEARD_CHANGE: Duration = Duration::from_secs(4);
+
 const SWITCHES_MAX: usize = 20;
 
 /// What triggers the station.
@@ -35,60 +55,22 @@ pub(super) enum Mode {
     Heartbeat,
 }
 
-/// What a member observes of itself.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Condition {
-    /// Whether it is `member`, and not `standby`.
-    pub(super) is_primary: bool,
-    /// Whether its station takes triggers, or still has an open part.
-    pub(super) is_inspecting: bool,
-    /// Whether a PLC talks to its Modbus server.
-    pub(super) has_plc: bool,
-    pub(super) hash: Option<u32>,
-    /// Why it cannot inspect.
-    pub(super) problem: Option<String>,
-    /// Why its PLC last deselected it.
-    pub(super) deselection: Option<String>,
-    /// Triggers, OK, NOK, errors and missed triggers.
-    pub(super) counts: [u64; 5],
-    pub(super) time_ms: u64,
+/// What a member stores of a pair.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Stored {
+    pub(super) members: [String; 2],
+    own: Revision,
+    confirmed: Revision,
+    is_isolated: bool,
+    /// Set while it is active alone. It counts only after a brief, orderly restart.
+    pub(super) alone: Option<Alone>,
 }
 
-/// What a member tells the other.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Heartbeat {
-    pub(super) condition: Condition,
-    pub(super) is_active: bool,
-    /// Rises with each takeover. Of two active members, the one with the higher term stays.
-    pub(super) term: u64,
-    /// The hash that the pair last agreed on.
-    agreed: Option<u32>,
-    /// Whether it is known to have missed no change.
-    pub(super) is_current: bool,
-    pub(super) is_handing_over: bool,
-    pub(super) is_leaving: bool,
-    /// Whether an administrator has confirmed that the other member is disconnected.
-    pub(super) is_confirmed: bool,
-    /// Why it gives way, or last did.
-    cause: Option<String>,
-    pub(super) switches: Vec<Switch>,
-}
-
-/// A change of the active member.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub(super) struct Switch {
-    time_ms: u64,
-    from: String,
-    to: String,
-    cause: String,
-}
-
-/// What an operator asks of one member.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
-    HandOver,
-    Confirm,
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Alone {
+    hash: u32,
+    term: u64,
+    is_forced: bool,
 }
 
 /// One member's side of a pair.
@@ -113,46 +95,29 @@ pub(super) struct Takeover {
     unexplained: Option<(Instant, u64)>,
     /// The takeovers by this member.
     pub(super) takeovers: u64,
-}
-
-impl Heartbeat {
-    /// Why this member could not take over from one with this hash. A camera or a PLC is quoted after the first colon.
-    pub(super) fn obstacle(&self, active: Option<u32>) -> Option<String> {
-        let differs = active.is_some() && active != self.condition.hash;
-        match &self.condition.problem {
-            _ if self.is_leaving => Some("it is shutting down".to_owned()),
-            Some(problem) => Some(format!("it cannot inspect: {problem}")),
-            None if differs => {
-                Some("its models or settings differ from those of the active member".to_owned())
-            }
-            None => None,
-        }
-    }
-
-    /// Why it would not take over if the `active` member failed now. A planned switch can wait for the next heartbeat.
-    pub(super) fn failover_obstacle(&self, active: Option<u32>) -> Option<String> {
-        let is_unconfirmed = active.is_some() && !self.is_current;
-        self.obstacle(active).or_else(|| {
-            is_unconfirmed.then(|| "it has not yet confirmed the active member's settings".to_owned())
-        })
-    }
-
-    pub(super) fn is_ready(&self) -> bool {
-        self.is_current && self.condition.problem.is_none() && !self.is_handing_over
-    }
-
-    fn outranks(&self, other: &Self) -> bool {
-        let rank = |beat: &Self| (beat.term, beat.condition.is_primary);
-        rank(self) > rank(other)
-    }
+    /// The revision that this member has run last, and since when.
+    last_run: Revision,
+    changed: Instant,
+    /// Until when the other is taken to have the hash of its last heartbeat.
+    lease: Option<Instant>,
+    isolation: Isolation,
+    /// Whether it has lost the other together with its camera or link.
+    pub(super) is_isolated: bool,
+    impairment: Impairment,
+    /// Why it hands over unasked.
+    hand_over_cause: Option<&'static str>,
 }
 
 impl Takeover {
-    pub(super) fn new(mode: Mode, names: [String; 2], now: Instant) -> Self {
+    pub(super) fn new(mode: Mode, names: [String; 2], stored: Stored, now: Instant) -> Self {
+        let mut own = Heartbeat { confirmed: stored.confirmed, ..Heartbeat::default() };
+        if let Some(Alone { hash, term, is_forced }) = stored.alone {
+            (own.agreed, own.term, own.is_confirmed) = (Some(hash), term, is_forced);
+        }
         Self {
             mode,
             names,
-            own: Heartbeat::default(),
+            own,
             peer: None,
             peer_unable: None,
             leads: None,
@@ -163,7 +128,90 @@ impl Takeover {
             confirm_until: None,
             unexplained: None,
             takeovers: 0,
+            last_run: stored.own,
+            changed: now,
+            lease: None,
+            isolation: Isolation::new(now),
+            is_isolated: stored.is_isolated,
+            impairment: Impairment::default(),
+            hand_over_cause: None,
         }
+    }
+
+    pub(super) fn stored(&self) -> Stored {
+        let Heartbeat { agreed, term, is_confirmed, is_active, .. } = self.own;
+        let is_alone = self.mode == Mode::Heartbeat && is_active && self.peer().is_none();
+        Stored {
+            members: self.names.clone(),
+            own: self.last_run.clone(),
+            confirmed: self.own.confirmed.clone(),
+            is_isolated: self.is_isolated,
+            alone: agreed.filter(|_| is_alone).map(|hash| Alone { hash, term, is_forced: is_confirmed }),
+        }
+    }
+
+    /// What the station is told. `problem` is why its models cannot inspect.
+    pub(super) fn input(&self, problem: Option<String>) -> PairInput {
+        let (own, is_selected_by_plc) = (&self.own, self.mode == Mode::Plc);
+        PairInput {
+            hash: own.condition.hash.unwrap_or(0),
+            problem: self.veto().or(problem),
+            // Without a PLC that selects, the other takes over first, and this one finishes its part unless it lost its turn
+            // to a change.
+            hand_over: own.is_handing_over || !is_selected_by_plc && own.is_current,
+            is_confirmed: self.is_confirming() || is_selected_by_plc && self.supersedes_peer(),
+            may_be_active: own.is_active,
+        }
+    }
+
+    /// Why this member judges no part, although a PLC may select it.
+    pub(super) fn veto(&self) -> Option<String> {
+        self.own.outdated().filter(|_| self.mode == Mode::Plc)
+    }
+
+    /// Whether the PLC may take this member in place of the other, although their hashes differ.
+    fn supersedes_peer(&self) -> bool {
+        let (Some((_, peer)), own) = (&self.peer, &self.own.condition) else { return false };
+        self.lease.is_some_and(|until| self.stepped < until)
+            && peer.condition.hash.is_some_and(|hash| Some(hash) != own.hash)
+            && own.revision.is_at_least(&peer.condition.revision)
+            && own.revision.is_at_least(&self.own.confirmed)
+    }
+
+    /// Whether the other's hash has to be read in the PLC. An ordinary takeover is over by then, and is not delayed.
+    pub(super) fn needs_peer_hash(&self) -> bool {
+        self.lease.is_some_and(|until| self.stepped < until)
+            && self.peer.as_ref().is_some_and(|(asked, _)| *asked + 2 * TIMEOUT < self.stepped)
+    }
+
+    /// Takes the hash that the other's block had at `read`. After another hash or a gap, its revision is unknown.
+    pub(super) fn see_peer_hash(&mut self, hash: u32, read: Instant) {
+        let Some((_, peer)) = self.peer.as_ref().filter(|(asked, _)| *asked < read) else { return };
+        let holds = self.lease.is_some_and(|until| read < until) && peer.condition.hash == Some(hash);
+        self.lease = holds.then_some(read + HASH_LEASE);
+    }
+
+    /// Whether no part can pass any more by what this member's revision has replaced.
+    pub(super) fn confirms_revision(&self) -> bool {
+        let Heartbeat { condition: own, is_active, is_confirmed, is_current, .. } = &self.own;
+        let Some(peer) = self.peer() else {
+            let is_only_one = self.mode == Mode::Plc || *is_confirmed;
+            return *is_active && *is_current && is_only_one && self.changed + UNHEARD_CHANGE <= self.stepped;
+        };
+        // A member of 0.5.0 has only hashes.
+        let has_heard =
+            peer.confirmed.includes(&own.revision) || peer.confirmed.0.is_empty() && peer.agreed == own.hash;
+        let stands_by = !peer.is_active && !peer.condition.is_inspecting;
+        peer.condition.revision.includes(&own.revision) || *is_active && stands_by && has_heard
+    }
+
+    /// Whether a handover waits for the virtual IP.
+    pub(super) fn is_about_to_hand_over(&self) -> bool {
+        self.own.is_active && !self.own.is_handing_over && self.wants_to_hand_over()
+    }
+
+    fn wants_to_hand_over(&self) -> bool {
+        self.hand_over_until.is_some() || self.own.is_leaving
     }
 
     pub(super) fn mode(&self) -> Mode {
@@ -195,7 +243,10 @@ impl Takeover {
     pub(super) fn order(&mut self, order: Order, now: Instant) {
         match order {
             Order::HandOver => self.hand_over_until = Some(now + ORDER_TIMEOUT),
+            Order::Confirm if self.own.is_outdated() => {}
             Order::Confirm => {
+                self.is_isolated = false;
+                self.isolation.waive();
                 (self.hand_over_until, self.confirm_until) = (None, Some(now + ORDER_TIMEOUT));
                 self.own.is_confirmed = self.peer().is_none();
                 // The other may have taken over unheard, and must give way when it is back.
@@ -214,17 +265,34 @@ impl Takeover {
         if beat.is_active && (!self.own.is_active || beat.outranks(&self.own)) {
             self.leads = Some(false);
         }
+        self.learn_confirmed(&beat);
         let (own, other) = (self.own.condition.hash, beat.condition.hash);
+        let is_newest = other.is_some() && self.own.condition.revision.is_at_least(&beat.condition.revision);
         self.own.agreed = match self.leads {
             Some(true) => own.or(self.own.agreed),
             _ if beat.is_active => other.or(beat.agreed),
-            _ if own.is_some() && own == other => own,
+            _ if own.is_some() && (own == other || is_newest) => own,
             _ => self.own.agreed.or(beat.agreed),
         };
-        self.own.is_confirmed = false;
+        (self.own.is_confirmed, self.is_isolated, self.lease) = (false, false, Some(asked + HASH_LEASE));
+        self.isolation.hear(asked);
         self.peer_unable = beat.condition.problem.as_ref().map(|_| self.peer_unable.unwrap_or(now));
         self.keep_switches(beat.switches.clone());
         self.peer = Some((asked, beat));
+    }
+
+    fn learn_confirmed(&mut self, beat: &Heartbeat) {
+        let Heartbeat { condition: own, confirmed, .. } = &mut self.own;
+        if own.hash.is_some() && own.hash == beat.condition.hash {
+            // Neither runs anything newer, whatever they remember.
+            confirmed.advance(&own.revision);
+            confirmed.inherit(&beat.confirmed);
+            return;
+        }
+        let follows = beat.is_active && self.leads == Some(false) && !beat.confirmed.is_older_than(confirmed);
+        if follows || confirmed.0.is_empty() || beat.confirmed.is_at_least(confirmed) {
+            confirmed.advance(&beat.confirmed);
+        }
     }
 
     /// Decides anew. To be called every [`INTERVAL`].
@@ -234,16 +302,19 @@ impl Takeover {
         let is_changed = condition.hash != self.own.condition.hash;
         self.confirm_until.take_if(|until| *until <= now || is_changed);
         self.hand_over_until.take_if(|until| *until <= now);
-        self.own.condition = condition;
-        self.own.is_handing_over = self.hand_over_until.is_some() || self.own.is_leaving;
-        let hash = self.own.condition.hash;
-        if self.own.is_confirmed || self.is_confirming() {
-            self.own.agreed = hash.or(self.own.agreed);
+        self.observe(condition, now);
+        let peer = self.peer.as_ref().filter(|(asked, _)| now < *asked + TIMEOUT);
+        let cause = peer.and_then(|(_, peer)| self.impairment.step(&self.own, peer, now));
+        if !self.wants_to_hand_over() {
+            (self.hand_over_cause, self.hand_over_until) = (cause, cause.map(|_| now + ORDER_TIMEOUT));
         }
-        // The leader's new hash is agreed with the next heartbeat.
-        let may_change = self.leads == Some(true) && self.peer().is_some();
-        self.own.is_current =
-            self.mode == Mode::Plc || hash.is_some() && (hash == self.own.agreed || may_change);
+        self.own.impairment = self.impairment.cause().map(str::to_owned);
+        self.own.is_handing_over =
+            self.wants_to_hand_over() && (self.own.is_handing_over || !self.own.condition.awaits_address);
+        if self.own.is_confirmed || self.is_confirming() {
+            self.own.agreed = self.own.condition.hash.or(self.own.agreed);
+        }
+        self.own.is_current = self.is_current();
         let is_active = match self.mode {
             Mode::Plc => self.own.condition.is_inspecting,
             Mode::Heartbeat => self.own.is_current && self.is_due(now),
@@ -255,6 +326,10 @@ impl Takeover {
             self.take_over(now);
         }
         self.own.is_active = is_active;
+        if is_active && self.own.is_current && self.own.condition.hash.is_some() {
+            self.own.agreed = self.own.condition.hash;
+            self.own.confirmed.advance(&self.own.condition.revision);
+        }
         if is_active || self.peer().is_some_and(|peer| peer.is_active) {
             self.served = now;
         }
@@ -268,14 +343,43 @@ impl Takeover {
         self.explain();
     }
 
+    /// Takes a new condition, and forgets the agreement if a change may have gone past this member.
+    fn observe(&mut self, mut condition: Condition, now: Instant) {
+        condition.revision.inherit(&self.last_run);
+        self.last_run.advance(&condition.revision);
+        if condition.revision != self.own.condition.revision {
+            self.changed = now;
+        }
+        let is_alone = self.mode == Mode::Heartbeat && self.peer().is_none();
+        if self.isolation.step(condition.connectivity, is_alone, now) && self.own.agreed.is_some() {
+            self.is_isolated = true;
+            self.forget_agreement();
+        }
+        self.own.condition = condition;
+    }
+
+    fn is_current(&self) -> bool {
+        let Heartbeat { condition: Condition { hash, revision, .. }, agreed, confirmed, .. } = &self.own;
+        // The leader's new hash is agreed with the next heartbeat.
+        let may_change = self.leads == Some(true) && self.peer().is_some();
+        let is_agreed = hash == agreed || may_change || agreed.is_some() && revision.is_at_least(confirmed);
+        !self.own.is_outdated() && (self.mode == Mode::Plc || hash.is_some() && is_agreed)
+    }
+
+    fn forget_agreement(&mut self) {
+        (self.own.agreed, self.own.is_confirmed, self.confirm_until) = (None, false, None);
+        self.leads.take_if(|leads| *leads);
+    }
+
     /// Notices a freeze of this member.
     fn wake(&mut self, now: Instant) {
         if self.stepped + TIMEOUT < now {
             self.awake_since = now;
             // One that led alone has nobody to ask, and any change has needed its confirmation.
-            if self.leads != Some(true) || self.peer().is_some() {
-                self.own.agreed = None;
-                self.leads.take_if(|leads| *leads);
+            let is_resuming = self.peer.is_none() && self.leads.is_none();
+            let was_alone = is_resuming || self.leads == Some(true) && self.peer().is_none();
+            if !was_alone || self.stepped + ABSENCE_MAX < now {
+                self.forget_agreement();
             }
         }
         self.stepped = now;
@@ -286,6 +390,8 @@ impl Takeover {
         let own = &self.own;
         match self.peer() {
             _ if self.is_confirming() => true,
+            // After a restart, the other gets the time to say that it is back.
+            None if self.leads.is_none() && now < self.awake_since + TIMEOUT => false,
             None => own.is_active || !own.is_handing_over,
             Some(peer) if own.is_active => !(peer.is_active && peer.outranks(own)),
             Some(peer) if peer.is_active => {
@@ -322,7 +428,10 @@ impl Takeover {
         let ([name, _], Condition { problem, deselection, is_inspecting, .. }) =
             (&self.names, &self.own.condition);
         match (problem, deselection) {
-            _ if self.own.is_handing_over => Some(format!("{name} handed over")),
+            _ if self.own.is_handing_over => Some(match self.hand_over_cause {
+                Some(why) => format!("{name} handed over, since {why}"),
+                None => format!("{name} handed over"),
+            }),
             (Some(problem), _) => Some(format!("{name} could not inspect: {problem}")),
             (None, Some(why)) if !is_inspecting => Some(format!("{name} was deselected: {why}")),
             (None, _) => None,

@@ -1,4 +1,4 @@
-use super::*;
+use super::{super::revision::tests::revision, *};
 
 const PRESS: usize = 0;
 const WELD: usize = 1;
@@ -14,7 +14,7 @@ struct TestPair {
 
 fn side(mode: Mode, own: usize, now: Instant) -> Takeover {
     let names = ["press", "weld"];
-    Takeover::new(mode, [names[own], names[1 - own]].map(str::to_owned), now)
+    Takeover::new(mode, [names[own], names[1 - own]].map(str::to_owned), Stored::default(), now)
 }
 
 impl TestPair {
@@ -59,6 +59,20 @@ impl TestPair {
 
     fn order(&mut self, own: usize, order: Order) {
         self.sides[own].order(order, self.now);
+    }
+
+    /// Gives a member this version of its model, by a push with that counter.
+    fn load(&mut self, own: usize, version: u32) {
+        let condition = &mut self.conditions[own];
+        (condition.hash, condition.revision) = (Some(version), revision([(1, 1), (version, version.into())]));
+    }
+
+    fn with_revisions(mode: Mode) -> Self {
+        let mut pair = Self::start(mode);
+        pair.load(PRESS, 1);
+        pair.load(WELD, 1);
+        pair.after(3);
+        pair
     }
 
     fn causes(&self, own: usize) -> Vec<&str> {
@@ -110,7 +124,7 @@ fn standby_that_missed_a_change_takes_over_only_when_it_has_it() {
     let mut pair = TestPair::start(Mode::Heartbeat);
     pair.conditions[PRESS].hash = Some(2);
     assert!((0..5).all(|_| pair.after(1) == [true, false]));
-    assert!(pair.sides[WELD].own.obstacle(Some(2)).unwrap().contains("differ"));
+    assert!(pair.sides[WELD].own.obstacle(Some(&pair.conditions[PRESS])).unwrap().contains("differ"));
     pair.is_running[PRESS] = false;
     assert_eq!(pair.after(50), [false, false]);
     pair.conditions[WELD].hash = Some(2);
@@ -124,9 +138,15 @@ fn standby_is_ready_for_a_change_only_when_it_would_take_over() {
         condition.hash = Some(2);
     }
     pair.after(1);
-    assert!(pair.sides[WELD].own.failover_obstacle(Some(2)).unwrap().contains("not yet confirmed"));
+    assert!(
+        pair.sides[WELD]
+            .own
+            .failover_obstacle(&pair.conditions[PRESS])
+            .unwrap()
+            .contains("not yet confirmed")
+    );
     pair.after(1);
-    assert_eq!(pair.sides[WELD].own.failover_obstacle(Some(2)), None);
+    assert_eq!(pair.sides[WELD].own.failover_obstacle(&pair.conditions[PRESS]), None);
     pair.is_running[PRESS] = false;
     assert_eq!(pair.after(10), [false, true]);
 }
@@ -204,4 +224,87 @@ fn switch_by_a_plc_gets_the_cause_that_is_heard_after_it() {
     assert_eq!(pair.after(5), [false, true]);
     assert_eq!(pair.causes(PRESS), ["press could not inspect: no camera"]);
     assert_eq!([PRESS, WELD].map(|own| pair.sides[own].takeovers), [0, 1]);
+}
+
+#[test]
+fn outdated_member_takes_no_confirmation_also_after_a_restart() {
+    for mode in [Mode::Heartbeat, Mode::Plc] {
+        let mut pair = TestPair::with_revisions(mode);
+        pair.load(PRESS, 2);
+        pair.after(3);
+        assert!(pair.sides[PRESS].confirms_revision());
+        pair.is_running[PRESS] = false;
+        let stored = pair.sides[WELD].stored();
+        pair.sides[WELD] = Takeover::new(mode, stored.members.clone(), stored, pair.now);
+        pair.after(10);
+        pair.order(WELD, Order::Confirm);
+        assert_eq!(pair.after(10), [false, false]);
+        let input = pair.sides[WELD].input(None);
+        assert_eq!((input.is_confirmed, input.problem.is_some()), (false, mode == Mode::Plc));
+    }
+}
+
+#[test]
+fn newer_standby_takes_over_from_a_member_that_lags() {
+    let mut pair = TestPair::with_revisions(Mode::Heartbeat);
+    pair.load(WELD, 2);
+    assert_eq!(pair.after(40), [true, false]);
+    assert!(!pair.sides[WELD].confirms_revision());
+    assert!((0..20).all(|_| pair.after(1).contains(&true)));
+    assert_eq!(pair.after(1), [false, true]);
+    assert!(pair.sides[WELD].confirms_revision());
+}
+
+#[test]
+fn newer_standby_is_offered_to_the_plc_only_while_it_knows_the_hash_of_the_other() {
+    let mut pair = TestPair::with_revisions(Mode::Plc);
+    pair.is_linked = false;
+    pair.load(WELD, 2);
+    for (hash, is_offered) in [(1, true), (1, true), (1, true), (3, false), (1, false)] {
+        pair.after(20);
+        pair.sides[WELD].see_peer_hash(hash, pair.now);
+        assert_eq!(pair.sides[WELD].input(None).is_confirmed, is_offered);
+    }
+}
+
+#[test]
+fn survivor_outlasts_its_camera_while_triggers_reach_it() {
+    let mut pair = TestPair::start(Mode::Heartbeat);
+    pair.is_running[WELD] = false;
+    pair.after(10);
+    pair.conditions[PRESS].connectivity.frames += 1;
+    for _ in 0..5 {
+        assert_eq!(pair.after(50), [true, false]);
+        pair.conditions[PRESS].connectivity.is_camera_down = true;
+        pair.conditions[PRESS].connectivity.triggers += 1;
+    }
+    assert_eq!(pair.after(110), [false, false]);
+    assert!(pair.sides[PRESS].stored().is_isolated);
+}
+
+#[test]
+fn errors_of_both_members_cause_one_switch_in_ten_minutes() {
+    let mut pair = TestPair::with_revisions(Mode::Heartbeat);
+    for (intervals, switches) in [(5900, 1), (200, 2), (5000, 2)] {
+        for _ in 0..intervals {
+            let active = pair.after(1);
+            for (condition, is_active) in pair.conditions.iter_mut().zip(active) {
+                condition.errors_in_a_row = if is_active { condition.errors_in_a_row + 1 } else { 0 };
+            }
+        }
+        assert_eq!(pair.causes(PRESS).len(), switches);
+    }
+}
+
+#[test]
+fn member_that_cannot_record_hands_over_only_to_one_that_can() {
+    let mut pair = TestPair::with_revisions(Mode::Heartbeat);
+    pair.conditions.iter_mut().for_each(|condition| condition.cannot_record = true);
+    assert_eq!(pair.after(100), [true, false]);
+    pair.conditions[WELD].cannot_record = false;
+    assert_eq!(pair.after(60), [false, true]);
+    assert_eq!(pair.causes(WELD), ["press handed over, since it could not record"]);
+    pair.conditions[WELD].counts[1] += 1;
+    pair.after(300);
+    assert_eq!(pair.sides[PRESS].own.failover_obstacle(&pair.conditions[WELD]), None);
 }

@@ -1,0 +1,139 @@
+//! Keeps each pair's state in the data directory.
+
+use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+
+use lineside_disk as disk;
+use lineside_gateway::time::unix_ms;
+use lineside_member_control::data_dir::state_directory;
+use lineside_wire::wall_clock;
+use serde::{Deserialize, Serialize};
+
+use super::takeover::{ABSENCE_MAX, Stored};
+use crate::stations::Directory;
+
+const FILE: &str = "pairs.json";
+const FORMAT: u32 = 1;
+
+/// Far more than the most stations with the most recipes take.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Default)]
+pub(crate) struct Store {
+    /// By station. A pair takes its entry when it starts.
+    pub(super) loaded: BTreeMap<String, Stored>,
+    written: BTreeMap<String, Stored>,
+    /// Why the last write failed.
+    pub(super) failure: Option<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Contents {
+    format: u32,
+    pairs: BTreeMap<String, Stored>,
+    /// Set by an orderly stop, and cleared by the next start.
+    stopped: Option<Moment>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Moment {
+    time_ms: u64,
+    boot_id: String,
+    /// Whether the time was set from a hardware clock at boot. Another machine's clock stands still while it is off.
+    has_rtc: bool,
+}
+
+impl Moment {
+    fn now() -> Self {
+        let read = |path| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+        Self {
+            time_ms: unix_ms(wall_clock()),
+            boot_id: read("/proc/sys/kernel/random/boot_id"),
+            has_rtc: read("/sys/class/rtc/rtc0/hctosys") == "1",
+        }
+    }
+
+    fn is_shortly_after(&self, stop: &Self) -> bool {
+        let elapsed = self.time_ms.checked_sub(stop.time_ms).map(Duration::from_millis);
+        (self.boot_id == stop.boot_id || self.has_rtc) && elapsed.is_some_and(|it| it <= ABSENCE_MAX)
+    }
+}
+
+impl Directory {
+    /// Reads the stored state. Without it, each pair waits for its other member or for a person.
+    pub(crate) async fn load_pairs(&self) {
+        let file = state_directory(&self.config()).join(FILE);
+        match self.files.run(move || load(&file, &Moment::now()).map_err(|error| error.to_string())).await {
+            Ok(pairs) => *self.store() = Store { loaded: pairs.clone(), written: pairs, failure: None },
+            Err(error) => {
+                tracing::warn!(%error, file = FILE, "cannot read the state of stations with a standby");
+            }
+        }
+    }
+
+    /// Writes what has changed. `is_stopping` marks an orderly stop.
+    pub(crate) async fn save_pairs(&self, is_stopping: bool) {
+        let (config, mut pairs) = (self.config(), self.store().loaded.clone());
+        pairs.retain(|name, _| config.stations.iter().any(|it| it.name == *name && it.standby.is_some()));
+        self.store().loaded.retain(|name, _| pairs.contains_key(name));
+        pairs.extend(self.pairs().iter().map(|(name, pair)| (name.clone(), pair.takeover.stored())));
+        if pairs == self.store().written && (!is_stopping || pairs.is_empty()) {
+            self.store().failure = None;
+            return;
+        }
+        let file = state_directory(&config).join(FILE);
+        let save = move || {
+            let contents = Contents { format: FORMAT, pairs, stopped: is_stopping.then(Moment::now) };
+            write(&file, &contents).map(|()| contents.pairs).map_err(|error| error.to_string())
+        };
+        let saved = self.files.run(save).await;
+        let mut store = self.store();
+        store.failure = saved.map(|pairs| store.written = pairs).err().map(|error| error.to_string());
+    }
+}
+
+fn load(file: &Path, now: &Moment) -> io::Result<BTreeMap<String, Stored>> {
+    let Some(bytes) = disk::read(file, FILE_BYTES_MAX)? else { return Ok(BTreeMap::new()) };
+    let mut contents: Contents = serde_json::from_slice(&bytes)?;
+    if contents.format != FORMAT {
+        return Err(io::Error::other("a later release has written it"));
+    }
+    // The mark counts once, so that a crash of this run does not pass for an orderly stop.
+    let stop = contents.stopped.take().filter(|_| write(file, &contents).is_ok());
+    if !stop.is_some_and(|stop| now.is_shortly_after(&stop)) {
+        contents.pairs.values_mut().for_each(|pair| pair.alone = None);
+    }
+    Ok(contents.pairs)
+}
+
+fn write(file: &Path, contents: &Contents) -> io::Result<()> {
+    disk::write_whole(file, &serde_json::to_vec(contents)?, disk::SECRET_MODE)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn survivor_resumes_once_and_only_after_a_stop_that_was_provably_brief() {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join(FILE);
+        let alone = json!({"hash": 7, "term": 1, "is_forced": false});
+        let pair = json!({"members": ["press", "weld"], "own": {}, "confirmed": {}, "is_isolated": false, "alone": alone});
+        let stopped = json!({"time_ms": 100_000, "boot_id": "one", "has_rtc": false});
+        for (seconds, boot_id, has_rtc, resumes) in [
+            (110, "one", false, true),
+            (161, "one", true, false),
+            (99, "one", true, false),
+            (110, "two", false, false),
+            (110, "two", true, true),
+        ] {
+            fs::write(&file, json!({"format": 1, "pairs": {"belt": pair}, "stopped": stopped}).to_string())
+                .unwrap();
+            let now = Moment { time_ms: seconds * 1000, boot_id: boot_id.to_owned(), has_rtc };
+            let starts = [(); 2].map(|()| load(&file, &now).unwrap()["belt"].alone.is_some());
+            assert_eq!(starts, [resumes, false], "{seconds} {boot_id} {has_rtc}");
+        }
+    }
+}
