@@ -4,10 +4,13 @@
 //! its way there, and not every one has its line: see [`refusals`](crate::authority). Nothing in it is secret: tokens are
 //! named by their public part. Each line is also an event of the `tracing` target `audit`.
 
+mod changes;
+
 use std::{
     fs::File,
     io::{self, Read as _, Seek as _, SeekFrom, Write as _},
     path::Path,
+    sync::{Mutex, PoisonError},
     time::SystemTime,
 };
 
@@ -15,12 +18,15 @@ use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role};
 use serde::Serialize;
 use x509_parser::time::ASN1Time;
 
+pub use self::changes::{AuditEvent, AuditLog};
 use crate::disk::{self, SECRET_MODE};
 
 const FILE: &str = "audit.jsonl";
 const OLDER_FILE: &str = "audit.jsonl.1";
 /// Length at which a new file is begun, in bytes: with the one before it, some hundred thousand lines.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+static WRITING: Mutex<()> = Mutex::new(());
 
 /// An event of the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -58,6 +64,8 @@ pub(crate) enum Event {
     TrustMerged,
     /// The lines just before this one tell of something that could not be written: it did not happen.
     NotDone,
+    #[serde(untagged)]
+    Change(AuditEvent),
 }
 
 /// One line. What does not concern it is left out.
@@ -188,6 +196,8 @@ fn write(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<Option
         .map(|line| serde_json::to_string(&DatedLine { at: at.clone(), line }))
         .collect::<Result<_, _>>()
         .map_err(io::Error::other)?;
+    // Two threads that both rotate would drop the older file.
+    let _turn = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     let mut file = open(directory)?;
     if file.metadata()?.len() >= BYTES_MAX {
         std::fs::rename(directory.join(FILE), directory.join(OLDER_FILE))?;

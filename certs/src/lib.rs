@@ -116,7 +116,7 @@ mod x509;
 
 pub use access_role::AccessRole;
 pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeApiKey};
-pub use audit::note_model;
+pub use audit::{AuditEvent, AuditLog, note_model};
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Authority, AuthorityError, CA_HELD, Issued, IssuedRow, JoinCertificates,

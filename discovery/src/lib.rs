@@ -124,7 +124,7 @@ pub use counters::{Counters, GossipCounters, MdnsState};
 pub use discovery::{Discovery, DiscoveryConfig, Opened};
 pub use error::DiscoveryError;
 pub use mdns::MdnsConfig;
-pub use member_file::remembered_members;
+pub use member_file::{remembered_addresses, remembered_members};
 pub use pace::{Pace, PaceError};
 pub use view::{ClusterView, Member};
 

@@ -75,6 +75,11 @@ pub fn remembered_members(state_dir: &Path) -> Vec<NodeId> {
     MemberFile::open(state_dir).addresses().map(|(node, _)| node).collect()
 }
 
+/// Returns the addresses that the member with this state directory remembers, its own among them.
+pub fn remembered_addresses(state_dir: &Path) -> Vec<SocketAddr> {
+    MemberFile::open(state_dir).current.values().map(|entry| entry.address).collect()
+}
+
 /// The current member list and its state on disk.
 #[derive(Debug)]
 pub(crate) struct MemberFile {

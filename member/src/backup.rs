@@ -1,6 +1,8 @@
 //! A member's backups: what belongs to it, when the next one is due, and the restore of a lost one.
 
+mod original;
 mod restore;
+mod revocations;
 mod schedule;
 
 use std::path::{Path, absolute};
@@ -9,6 +11,7 @@ use lineside_backup::Sources;
 
 use crate::config::{self, Config, ConfigSource};
 
+pub(crate) use original::Original;
 pub use restore::{Restore, Restored};
 pub(crate) use schedule::BackupSchedule;
 

@@ -32,6 +32,12 @@ impl RecordId {
         &self.member
     }
 
+    /// The same record at a member that has restored it.
+    #[must_use]
+    pub const fn with_member(&self, member: String) -> Self {
+        Self { time_ms: self.time_ms, sequence: self.sequence, member }
+    }
+
     /// The record's time, in milliseconds since 1970.
     #[must_use]
     pub const fn time_ms(&self) -> u64 {

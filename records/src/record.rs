@@ -238,6 +238,14 @@ pub struct Correction {
 }
 
 impl Correction {
+    /// Words a correction, or its withdrawal, for the audit log.
+    #[must_use]
+    pub fn describe(correction: Option<&Self>) -> String {
+        let Some(Self { by, verdict, label, .. }) = correction else { return "withdrawn".to_owned() };
+        let label = label.as_ref().map(|label| format!(" ({label})")).unwrap_or_default();
+        format!("{}{label}, by {by}", verdict.name())
+    }
+
     pub(crate) fn validate(&self) -> Result<(), String> {
         let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
         if !matches!(self.verdict, Verdict::Ok | Verdict::Nok) {

@@ -66,12 +66,6 @@ def small_disk(tmp_path):
         yield Path(f"/proc/{holder.pid}/root{mount}")
 
 
-@pytest.fixture
-def nas(tmp_path):
-    """The arguments that name a destination and its passphrase."""
-    return [tmp_path / "nas", "--passphrase-file", secret(tmp_path / "passphrase", "four plain short words")]
-
-
 def machine(home, name, settings, **options):
     """A member whose own settings and models are in `home/name-disk`, beside its data directory."""
     disk = home / f"{name}-disk"
@@ -141,6 +135,9 @@ def test_two_commands_replace_the_only_machine(tmp_path, nas, camera, commit):
         notes = press.command("backup", *nas, *own)["notes"]
         assert notes == [], "a new path of the data directory needs a row in member/backup/src/layout.rs"
         old = press.address["node"]
+        (work := tmp_path / "work").mkdir()
+        stores = press.command("backup", "drill", *nas, "--work-dir", work)["stores"]
+        assert all(stores[name] for name in ["ca", "records", "jobs"]) and not os.listdir(work)
         destroy(press)
 
     new = spare(tmp_path)
@@ -155,6 +152,7 @@ def test_two_commands_replace_the_only_machine(tmp_path, nas, camera, commit):
         assert records(new, key) == {part: (added | record, image) for part, (record, image) in before.items()}
         new.wait_until(lambda: request(new.http, "GET", f"/v1/predictions/{job}").json().get("status") == "succeeded")
         new.wait_until(lambda: new.post("/v1/stations/eye/trigger", {}).json().get("result") == "NOK")
+        assert new.fetch(f"/v1/records/{newest['id']}/image", headers={"X-Api-Key": key}).body == before[newest["part"]][1]
         assert new.command("keys", "create", "--name", "bert")["key"]
         assert new.command("backup", *nas)["number"] == 2
 
@@ -170,9 +168,9 @@ def test_a_restore_that_fails_changes_nothing(tmp_path, nas):
     new = spare(tmp_path)
     wrong = new.run("restore", nas[0], "--passphrase-file", secret(tmp_path / "wrong", "other plain words"))
     assert wrong.returncode == 1 and "passphrase is wrong" in wrong.stderr, wrong
-    pack = next((tmp_path / "nas/packs").iterdir())
-    pack.write_bytes(bytes(8) + pack.read_bytes()[8:])
-    for command in [["restore"], ["backup", "verify"]]:
+    for pack in (tmp_path / "nas/packs").iterdir():
+        pack.write_bytes(bytes(8) + pack.read_bytes()[8:])
+    for command in [["restore"], ["backup", "verify"], ["backup", "drill"]]:
         damaged = new.run(*command, *nas)
         assert damaged.returncode == 1 and "damaged" in damaged.stderr, damaged
     assert not new.data_dir.exists()
@@ -258,7 +256,7 @@ def test_a_killed_backup_leaves_the_earlier_ones_whole(tmp_path, nas):
             assert kill_after(press, "packs", packs) == -signal.SIGKILL
             assert whole() == [1]
         # During the retention, or just after it.
-        kill_after(press, "backups", 1)
+        kill_after(press, "backups", 2)
         assert whole() in ([1, 2], [2])
         press.command("backup", *nas, "--keep", "1")
         assert sum(pack.stat().st_size for pack in (nas[0] / "packs").iterdir()) < 140 << 20
@@ -297,6 +295,8 @@ def test_a_member_without_the_ca_is_replaced_with_a_token(tmp_path, nas):
             weld.wait_for_models(["add"])
             job = weld.post("/v2/models/add/generate", {"a": [1], "b": [2]}, {"Prefer": "respond-async"}).json()["id"]
             weld.command("backup", *nas)
+            refused = spare(tmp_path).run("restore", *nas, "--join", press.command("token", "create")["token"])
+            assert refused.returncode and "the original weld is running" in refused.stderr, refused
         # It only seems lost, and comes back below.
         new = spare(tmp_path)
         assert "--join TOKEN" in new.run("restore", *nas).stderr and not new.data_dir.exists()

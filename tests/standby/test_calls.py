@@ -61,6 +61,8 @@ def test_calls_during_a_switch_all_get_their_verdicts_and_are_one_list_of_parts(
         records = Records.with_new_key(pair.press).wait_for(count + 1, station=NAME)
     members = {int(record["part"]): record["member"] for record in records}
     assert (len(members), members[0], members[count]) == (count + 1, active.name, standby.name)
+    assert f"switched to {standby.name}" in active.run("certs", "audit").stdout
+    pair.wait_until(lambda: f"took over, since {active.name} handed over" in standby.run("certs", "audit").stdout)
 
 
 def test_a_call_that_may_have_run_is_not_repeated_at_the_standby(pair):

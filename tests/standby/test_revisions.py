@@ -77,7 +77,7 @@ def test_a_replugged_member_waits_for_its_peer_also_after_a_restart(pair):
     inspect(pair, pair.members[pair.settle()], 1)
 
 
-def test_a_survivor_resumes_after_a_brief_restart_and_needs_one_command_after_three_weeks(pair):
+def test_a_survivor_resumes_after_a_brief_restart_and_needs_one_command_after_three_weeks(pair, monkeypatch):
     start(pair, deadline="4s")
     pair.press.kill()
     pair.wait_until_down("press")
@@ -87,7 +87,8 @@ def test_a_survivor_resumes_after_a_brief_restart_and_needs_one_command_after_th
 
     assert pair.weld.stop() == 0
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    pair.weld.settings |= {"LD_PRELOAD": str(library), "FAKETIME": "+21d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    for name, value in {"LD_PRELOAD": str(library), "FAKETIME": "+21d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}.items():
+        monkeypatch.setenv(name, value)
     pair.weld.spawn()
     pair.wait_until(lambda: "--force --to weld" in pair.weld.run("status").stderr)
     assert "certificate has expired" in pair.weld.run("stations").stderr

@@ -93,7 +93,11 @@ impl Draft<'_> {
         Ok(key)
     }
 
-    fn revoke_key(&mut self, id: ApiKeyId, by: Option<&str>) -> Result<Option<ApiKeyRow>, AuthorityError> {
+    pub(super) fn revoke_key(
+        &mut self,
+        id: ApiKeyId,
+        by: Option<&str>,
+    ) -> Result<Option<ApiKeyRow>, AuthorityError> {
         self.check_current()?;
         let Some(row) = self.registry.revoke_key(id, self.now) else { return Ok(None) };
         let trust = Some(self.publish()?);

@@ -9,6 +9,7 @@ use lineside_wire::{NodeId, RenewExpiredParams, SignedTrust};
 
 use super::{Authority, AuthorityError, RenewRefusal, files::Files, transaction::Draft};
 use crate::{
+    ApiKeyId, Revoke, Trust,
     audit::{Event, Line},
     renewal_proof::replacement,
 };
@@ -38,6 +39,36 @@ impl Authority {
         files.write_registry(&registry)?;
         let members = registry.issued().into_iter().filter(|row| row.role.is_member()).map(|row| row.node);
         Ok(members.filter(|node| !nodes.contains(node) && !registry.is_node_revoked(*node)).collect())
+    }
+
+    /// The last trust list of the CA in `directory`. Needs no passphrase.
+    ///
+    /// # Errors
+    /// There is no CA, or its registry cannot be used.
+    pub fn stored_trust(directory: &Path) -> Result<SignedTrust, AuthorityError> {
+        Ok(Files::at(directory).existing_registry()?.trust.signed())
+    }
+
+    /// Takes over the revocations of another backup's trust list, also while this CA is held.
+    ///
+    /// # Errors
+    /// As [`Authority::merge`].
+    pub fn keep_revocations(&self, other: &Trust, now: SystemTime) -> Result<(), AuthorityError> {
+        let own = Trust::own(&self.trust()?)?;
+        self.follow(now, |draft| {
+            draft.is_held = false;
+            if let Some(list) =
+                other.signed().filter(|_| other.issuing_authority() == own.issuing_authority())
+            {
+                return draft.merge(list, true).map(drop);
+            }
+            // Following a rotation whose key this backup lacks would leave no CA that signs.
+            for node in other.revoked_nodes.difference(&own.revoked_nodes) {
+                draft.revoke(&Revoke::Node(*node))?;
+            }
+            let mut keys = own.keys().iter().filter(|key| other.revoked_keys.contains_key(&*key.id));
+            keys.try_for_each(|key| draft.revoke_key(ApiKeyId(*key.id), Some("a later backup")).map(drop))
+        })
     }
 
     /// Whether this CA was restored, and has not resumed yet.

@@ -1,13 +1,18 @@
-//! `lineside backup`: makes, lists and verifies the backups of this machine's member.
+//! `lineside backup`: makes, lists, verifies and rehearses the backups of this machine's member.
 
 mod access;
 mod create;
+mod drill;
 pub(crate) mod restore;
+mod stores;
 
-use std::{fmt::Write as _, path::PathBuf};
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, Subcommand};
-use lineside_backup::{BackupError, Destination};
+use lineside_backup::{Attempts, BackupError, Destination, Status, StatusFile, Summary};
 use serde_json::{Value, json};
 
 use self::access::{failure, watched};
@@ -39,6 +44,8 @@ enum BackupCommand {
     List(DestinationArgs),
     /// Read every backup in a directory, and check all its hashes
     Verify(DestinationArgs),
+    /// Unpack a backup, open its stores and delete it again, without any effect on the cluster
+    Drill(drill::DrillArgs),
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +69,7 @@ impl BackupArgs {
             None => self.create.run(&self.destination),
             Some(BackupCommand::List(args)) => args.show(false),
             Some(BackupCommand::Verify(args)) => args.show(true),
+            Some(BackupCommand::Drill(args)) => args.run(),
         }
     }
 }
@@ -92,6 +100,9 @@ impl DestinationArgs {
                 .collect())
         };
         let backups = watched(read, |_| {}).flatten().map_err(|error| failure(UNREADABLE, &error))?;
+        if verifies {
+            note_damage(&config.data_dir(), &self.directory(&config)?, &backups);
+        }
 
         let mut table = Table::new(["BACKUP", "TIME", "MEMBER", "FILES", "SIZE", "COPIED"]).right([3, 4, 5]);
         let (mut rows, mut wrong) = (Vec::<Value>::new(), Vec::new());
@@ -120,11 +131,26 @@ impl DestinationArgs {
         let numbers: Vec<_> = wrong.iter().map(|(number, _)| number.to_string()).collect();
         let remedy = match newest {
             BackupError::Damaged(_) => {
-                "check that disk, and copy everything again with `lineside backup DIR --full`"
+                "check that disk, and make a new backup: it copies the damaged files again (with --full, if DIR is \
+                 read-only here). `restore` leaves them out"
             }
             other => other.remedy(),
         };
-        let what = format!("these backups cannot be restored: {}", numbers.join(", "));
+        let what = format!("these backups are not whole: {}", numbers.join(", "));
         Err(Failure::new(Exit::Failure, what, newest, remedy))
     }
+}
+
+/// Tells this machine's member that its newest backup is damaged, so that `status` says so and a schedule makes another.
+fn note_damage(data_dir: &Path, directory: &Path, backups: &[(u64, Result<Summary, BackupError>)]) {
+    let Some((_, Err(error @ BackupError::Damaged(_)))) = backups.last() else { return };
+    let Some(known) = Status::read(data_dir).ok().and_then(|status| status.at(directory).succeeded) else {
+        return;
+    };
+    let whole = backups.iter().rev().find_map(|(_, backup)| Some(backup.as_ref().ok()?.time));
+    let failed = Some((create::unix_time(), format!("{error}: make a new one")));
+    // Without any time, an unmounted directory would pass for a new one.
+    let attempts = Attempts { succeeded: whole.or(Some(known)), failed, note: None };
+    // The command reports the damage itself.
+    drop(StatusFile::lock(data_dir, || {}).and_then(|mut file| file.note(directory, attempts)));
 }

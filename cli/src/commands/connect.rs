@@ -125,6 +125,12 @@ pub(super) async fn connect(identity: &Credentials, addresses: &[String]) -> Res
     retry::retry(retry::RETRY_FOR, attempt).await.map_err(|error| not_connected(&error))
 }
 
+/// Who runs this command, for records and the audit log.
+pub(crate) fn local_user() -> String {
+    let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
+    user.map_or_else(|| "command line".to_owned(), |user| format!("{user} (command line)"))
+}
+
 /// A runtime for one command.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().or_fail(

@@ -171,7 +171,7 @@ impl CreateArgs {
             burst: self.burst.map(NonZeroU32::get),
         };
         let ca = self.ca.open(what)?;
-        let key = ca.authority.create_key(&order, ca.now);
+        let key = ca.authority.create_key_for(&super::connect::local_user(), &order, ca.now);
         let key = key.map_err(|error| unusable_authority(what, &error))?;
         let created = NewKey {
             id: key.id().to_string(),
@@ -306,10 +306,9 @@ impl RevokeArgs {
         let fail = |error| unusable_authority(what, &error);
         let rows = ca.authority.keys(ca.now).map_err(fail)?;
         let row = select(&rows, &meant(&self.what))?;
-        match ca.authority.revoke_key(row.id, ca.now).map_err(fail)? {
-            Some(row) => Ok((row, ca)),
-            None => Err(Failure::new(Exit::Failure, what, "it has just been revoked", "")),
-        }
+        ca.authority.revoke_key_for(&super::connect::local_user(), row.id, ca.now).map_err(fail)?;
+        let revoked = ca.authority.keys(ca.now).map_err(fail)?.into_iter().find(|it| it.id == row.id);
+        Ok((revoked.unwrap_or_else(|| row.clone()), ca))
     }
 }
 

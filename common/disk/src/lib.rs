@@ -226,7 +226,16 @@ fn parent(path: &Path) -> &Path {
 /// # Errors
 /// The directory cannot be opened, or the disk fails.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    unless_unsupported(File::open(path)?.sync_all())
+}
+
+/// Forgives a file system that has no such operation, or forbids it, as many SMB shares do.
+fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match result {
+        Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+        result => result,
+    }
 }
 
 /// A name beside `path` that nobody else uses.
@@ -258,8 +267,8 @@ impl Temporary {
         let temporary = Self(temporary);
         cut::after(Step::Made);
         owner::hand_over(&file, parent(path))?;
-        // Before the first byte: the mode at creation is the umask's to narrow.
-        file.set_permissions(Permissions::from_mode(mode))?;
+        // Before the first byte: the mode at creation is the umask's to narrow. So a failure leaves it no more open.
+        unless_unsupported(file.set_permissions(Permissions::from_mode(mode)))?;
         let (half, rest) = bytes.split_at(bytes.len() / 2);
         file.write_all(half)?;
         cut::after(Step::HalfWritten);

@@ -37,7 +37,7 @@ pub(super) struct CallState {
     pub(super) gateway: Arc<Gateway>,
     origin: Origin,
     /// Nobody in particular, where anybody may ask.
-    caller: Option<Caller>,
+    pub(crate) caller: Option<Caller>,
     pub(super) arrived: Instant,
     /// The call's `X-Request-Id`.
     id: String,

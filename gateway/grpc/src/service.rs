@@ -64,6 +64,9 @@ impl Inference {
         let params = ChangeParams { model, version: None, nodes: Vec::new() };
         let _permit = state.shared().capacity.enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.change_deadline();
+        if let Some(caller) = &state.caller {
+            state.shared().audit_model(change, name, caller).await;
+        }
         let changed = in_time(deadline, state.cluster().change(change, params, deadline)).await;
         let result = changed.map_err(status::of_fault)?;
         match rest::outcome(change, name, &result).map_err(status::of_fault)? {

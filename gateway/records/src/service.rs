@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use lineside_certs::AuditEvent;
 use lineside_gateway_core::{
     admission::auth::{Caller, Permission, Who},
     errors::invalid,
@@ -88,7 +89,10 @@ impl RecordService {
         }
         let (by, time_ms) = (self.caller.name().to_owned(), self.shared.now_ms());
         let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });
-        self.ask(Request::Correct(id, correction), deadline).await
+        let (name, how) = (id.to_string(), Correction::describe(correction.as_ref()));
+        let record = self.ask(Request::Correct(id, correction), deadline).await?;
+        self.shared.audit(AuditEvent::VerdictCorrected, &name, &self.caller, &how).await;
+        Ok(record)
     }
 
     /// Returns a record within the caller's scope, and its JSON.

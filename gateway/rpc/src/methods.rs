@@ -384,6 +384,7 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
                     Box::pin(Dependents::of(shard, caller, &params.model)).await.warnings(&params.model)
                 }
             };
+            shard.shared.audit_model(change, params.model.as_str(), caller).await;
             let ChangeResult { models, nodes } =
                 in_time(deadline, cluster.change(change, params, deadline)).await?;
             Ok(RpcResult::Change(Changed { models, nodes, warnings }))

@@ -146,6 +146,14 @@ pub struct SwitchParams {
     pub force: bool,
 }
 
+impl SwitchParams {
+    /// What the switch has done, for the audit log.
+    #[must_use]
+    pub fn describe(&self, active: &ActiveMember) -> String {
+        format!("{} to {}", if self.force { "forced" } else { "switched" }, active.member)
+    }
+}
+
 /// The result of `stations.switch`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ActiveMember {
@@ -243,7 +251,18 @@ pub(crate) async fn switch(shard: &Shard, caller: &Caller, params: SwitchParams)
         shard.shared.auth.may(caller, Permission::Stations, None)?;
     }
     let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
-    let outcome = stations.switch(params, &|model| caller.sees_model(model)).await;
+    let outcome = stations.switch(params.clone(), &|model| caller.sees_model(model)).await;
+    if let Ok(active) = &outcome {
+        shard
+            .shared
+            .audit(
+                lineside_certs::AuditEvent::StationSwitched,
+                &active.station,
+                caller,
+                &params.describe(active),
+            )
+            .await;
+    }
     outcome.map(|active| json!(active)).map_err(|mut fault| {
         if fault.code == FaultCode::InvalidRequest && !sees_addresses(&shard.shared, caller) {
             fault.message = without_details(&fault.message);

@@ -4,6 +4,7 @@
 //! copied again until a pass finds no change, which takes no lock that the member could wait for.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, Metadata},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -11,9 +12,10 @@ use std::{
 
 use crate::{
     BackupError, Progress, Sources,
+    destination::Chunk,
     error::{At as _, Result, if_found},
     index::{Entry, Index, Stamp},
-    layout::{self, MODELS, OWN_SETTINGS, Rule, UNUSED_MODELS},
+    layout::{self, IMAGES, JOBS, MODELS, OWN_SETTINGS, PAYLOADS, RECORDS, Rule, UNUSED_MODELS},
     packs::{Content, PackWriter},
     snapshot::Snapshot,
 };
@@ -24,10 +26,13 @@ const PASSES_MAX: i32 = 8;
 /// Most notes of one backup.
 const NOTES_MAX: usize = 20;
 
-const RECORDS: &str = "records/records.db";
-const IMAGES: &str = "records/images";
-const JOBS: &str = "jobs/jobs.db";
-const PAYLOADS: &str = "jobs/payloads";
+/// What a capture has to tell.
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) notes: Vec<String>,
+    /// Why each damaged path was not copied, and whether the backup has its last good copy.
+    pub(crate) damaged: BTreeMap<PathBuf, (String, bool)>,
+}
 
 pub(crate) struct Capture<'a, 'b> {
     data_dir: &'a Path,
@@ -41,7 +46,7 @@ pub(crate) struct Capture<'a, 'b> {
     changed: Option<PathBuf>,
     /// Device and inode of the destination, and of the directories being walked. Entering one would never end.
     barred: Vec<(u64, u64)>,
-    notes: Vec<String>,
+    found: Findings,
 }
 
 impl<'a, 'b> Capture<'a, 'b> {
@@ -53,11 +58,22 @@ impl<'a, 'b> Capture<'a, 'b> {
         progress: &'a Progress,
     ) -> Self {
         let barred = vec![inode(destination)];
-        Self { data_dir, sources, index, packs, progress, pass: 0, changed: None, barred, notes: Vec::new() }
+        Self {
+            data_dir,
+            sources,
+            index,
+            packs,
+            progress,
+            pass: 0,
+            changed: None,
+            barred,
+            found: Findings::default(),
+        }
     }
 
-    /// Brings the index up to date, and returns the notes.
-    pub(crate) fn run(mut self) -> Result<Vec<String>> {
+    /// Brings the index up to date, but for the paths that are known to be `damaged`.
+    pub(crate) fn run(mut self, damaged: &[(PathBuf, String)]) -> Result<Findings> {
+        damaged.iter().try_for_each(|(name, why)| self.keep_last_good(name, why))?;
         self.records()?;
         self.jobs()?;
         for pass in 1..=PASSES_MAX {
@@ -76,7 +92,7 @@ impl<'a, 'b> Capture<'a, 'b> {
             Some(path) => return Err(BackupError::Changing(path)),
             None => {}
         }
-        Ok(self.notes)
+        Ok(self.found)
     }
 
     /// An image is written before its row and deleted after it. So the images from before the snapshot, and those that
@@ -86,7 +102,7 @@ impl<'a, 'b> Capture<'a, 'b> {
         self.pass = -1;
         self.visit(&images, Path::new(IMAGES))?;
         self.pass = 0;
-        let Some(snapshot) = Snapshot::of_records(&self.data_dir.join(RECORDS), self.progress)? else {
+        let Some(snapshot) = self.snapshot([RECORDS, IMAGES], Snapshot::of_records)? else {
             return Ok(());
         };
         self.visit(&images, Path::new(IMAGES))?;
@@ -102,7 +118,7 @@ impl<'a, 'b> Capture<'a, 'b> {
     }
 
     fn jobs(&mut self) -> Result<()> {
-        let Some((snapshot, gone)) = Snapshot::of_jobs(&self.data_dir.join(JOBS), self.progress)? else {
+        let Some((snapshot, gone)) = self.snapshot([JOBS, PAYLOADS], Snapshot::of_jobs)? else {
             return Ok(());
         };
         if gone > 0 {
@@ -110,6 +126,30 @@ impl<'a, 'b> Capture<'a, 'b> {
         }
         self.visit(&snapshot.file, Path::new(JOBS))?;
         self.visit(&snapshot.payloads(), Path::new(PAYLOADS))
+    }
+
+    /// Returns `None` for a database that does not exist or is damaged. `files` are those that its rows name.
+    fn snapshot<T>(
+        &mut self,
+        names: [&str; 2],
+        take: fn(&Path, &Progress) -> Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        let [database, files] = names.map(Path::new);
+        let source = self.data_dir.join(database);
+        let why = match take(&source, self.progress) {
+            Ok(None) if source.exists() && self.index.get(database)?.is_some() => "it is empty".to_owned(),
+            Err(BackupError::Database(error)) => format!("it is damaged: {error}"),
+            Err(BackupError::Io { error, .. }) => error.to_string(),
+            taken => return taken,
+        };
+        self.index.carry_over(files)?;
+        self.keep_last_good(database, &why).map(|()| None)
+    }
+
+    fn keep_last_good(&mut self, name: &Path, why: &str) -> Result<()> {
+        let is_kept = self.index.carry_over(name)?;
+        self.found.damaged.insert(name.to_owned(), (why.to_owned(), is_kept));
+        Ok(())
     }
 
     /// One pass. What is outside the data directory comes first, and so replaces an older copy in `restored/`.
@@ -136,6 +176,18 @@ impl<'a, 'b> Capture<'a, 'b> {
 
     /// Copies the file or directory at `source`, which is `name` in the backup. Links are followed.
     fn visit(&mut self, source: &Path, name: &Path) -> Result<()> {
+        if self.found.damaged.contains_key(name) {
+            return Ok(());
+        }
+        match self.try_visit(source, name) {
+            Err(BackupError::Io { path, error }) if path == source => {
+                self.keep_last_good(name, &error.to_string())
+            }
+            visited => visited,
+        }
+    }
+
+    fn try_visit(&mut self, source: &Path, name: &Path) -> Result<()> {
         let rule = layout::rule(name);
         if rule == Some(Rule::Recreatable) || (rule == Some(Rule::Database) && self.pass > 0) {
             return Ok(());
@@ -212,7 +264,12 @@ impl<'a, 'b> Capture<'a, 'b> {
         };
         let before = self.index.get(name)?.unwrap_or_default();
         let is_same = (before.stamp, before.bytes) == (Some(stamp(metadata)), metadata.len());
-        if is_same && before.chunks.iter().all(|chunk| self.packs.has(chunk)) {
+        // No two backups share a vital file.
+        let is_vital = layout::is_vital(name);
+        let stays = |chunk: &Chunk| {
+            if is_vital { self.packs.written.contains(&chunk.pack) } else { self.packs.has(chunk) }
+        };
+        if is_same && before.chunks.iter().all(stays) {
             return self.index.see(name, self.pass).map(|_| false);
         }
         let Some(file) = if_found(File::open(source)).at(source)? else { return Ok(true) };
@@ -221,19 +278,23 @@ impl<'a, 'b> Capture<'a, 'b> {
         }
         // Of the opened file, and before it is read: a change from here on shows in the next pass.
         let stamp = Some(stamp(&file.metadata().at(source)?));
-        let content = if is_write_once { Content::WriteOnce } else { Content::Changing };
-        let (chunks, bytes) = self.packs.store(&file, source, content, &before.chunks)?;
+        let (content, reusable) = match (is_vital, is_write_once) {
+            (true, _) => (Content::Mirrored, &[][..]),
+            (false, true) => (Content::WriteOnce, &[][..]),
+            (false, false) => (Content::Changing, &before.chunks[..]),
+        };
+        let (chunks, bytes) = self.packs.store(&file, source, content, reusable)?;
         self.index.put(name, &Entry { stamp, bytes, chunks })?;
         Ok(true)
     }
 
     fn note(&mut self, path: &Path, what: &str) {
-        let note = match self.notes.len() {
+        let note = match self.found.notes.len() {
             ..NOTES_MAX => format!("{} {what}", path.display()),
             _ => "further notes were left out".to_owned(),
         };
-        if !self.notes.contains(&note) {
-            self.notes.push(note);
+        if !self.found.notes.contains(&note) {
+            self.found.notes.push(note);
         }
     }
 }

@@ -1,26 +1,34 @@
 //! Makes one backup, and applies the retention.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
+    io,
+    net::SocketAddr,
     num::NonZeroU32,
     path::PathBuf,
 };
 
 use lineside_certs::AUTHORITY_DIRECTORY;
 use lineside_wire::{ClusterId, NodeId};
+use serde::Serialize;
 
 use crate::{
     BackupError, Destination, Progress, Scratch, Sources, Summary,
-    capture::Capture,
+    capture::{Capture, Findings},
     destination::{Chunk, Manifest},
-    error::{At as _, Result},
+    error::{At as _, Result, if_whole},
     index::Index,
-    packs::{Content, PackWriter},
+    layout,
+    packs::{Content, PackReader, PackWriter},
+    scrub,
 };
 
 /// In the data directory, where the index is while it changes.
 const SCRATCH: &str = "run/backup";
+
+/// Most damaged sources that are named.
+const DAMAGED_MAX: usize = 20;
 
 /// What is backed up, and where.
 #[derive(Clone, Debug)]
@@ -51,11 +59,64 @@ pub struct Order {
     pub now: u64,
 }
 
+/// What [`create_with`] takes beyond an [`Order`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// What [`Order::keep`] means.
+    pub retention: Retention,
+    /// Paths of the data directory that the caller has found damaged, each with the reason.
+    pub damaged: Vec<(PathBuf, String)>,
+    /// Where the member listens, so that a restore can tell whether it still runs.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// How an order's number of backups relates to the one that the destination stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// It replaces the stored one.
+    #[default]
+    Set,
+    /// It is stored if there is none.
+    SetIfMissing,
+    /// It is ignored. Without a stored one, nothing is deleted.
+    Stored,
+}
+
+/// A backup that was made and read back.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Created {
+    /// The backup.
+    #[serde(flatten)]
+    pub summary: Summary,
+    /// How many backups the destination keeps; `None` is all.
+    pub keep: Option<NonZeroU32>,
+    /// The backups that were deleted for that.
+    pub deleted: Vec<u64>,
+    /// What could not be backed up, and why. These are among the notes, too.
+    pub damaged: Vec<String>,
+}
+
 /// Makes a backup.
 ///
 /// # Errors
 /// No backup was added, and the earlier ones are as they were.
 pub fn create(order: &Order, passphrase: &str, progress: Progress) -> Result<Summary> {
+    Ok(create_with(order, &Options::default(), passphrase, progress)?.summary)
+}
+
+/// Makes a backup, and says what it has deleted and what it lacks.
+///
+/// # Errors
+/// As [`create`].
+pub fn create_with(
+    order: &Order,
+    options: &Options,
+    passphrase: &str,
+    progress: Progress,
+) -> Result<Created> {
     let directory = &order.directory;
     let existing = directory.ancestors().find_map(|above| above.canonicalize().ok());
     let data_dir = order.data_dir.canonicalize().at(&order.data_dir)?;
@@ -78,11 +139,11 @@ pub fn create(order: &Order, passphrase: &str, progress: Progress) -> Result<Sum
         }
         opened => opened?,
     };
-    add(&destination, order)
+    add(&destination, order, options)
 }
 
 /// Makes a backup at an opened destination.
-pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Summary> {
+pub(crate) fn add(destination: &Destination, order: &Order, options: &Options) -> Result<Created> {
     let _lock = destination.lock()?;
     let manifests = destination.manifests()?;
     // The manifests may be elsewhere, and all packs would be deleted as unused.
@@ -98,68 +159,152 @@ pub(crate) fn add(destination: &Destination, order: &Order) -> Result<Summary> {
         return Err(BackupError::Foreign(name.clone()));
     }
     // What a killed or failed backup has left may be just what fills the destination.
-    destination.prune(NonZeroU32::MAX)?;
-    let written = write(destination, order, number, previous.as_ref().filter(|_| !order.is_full));
-    let mut summary = written.inspect_err(|_| drop(destination.prune(NonZeroU32::MAX)))?;
-    if let Err(error) = destination.prune(order.keep) {
-        summary.notes.push(format!("old backups were not deleted: {error}"));
-    }
-    Ok(summary)
+    let clean = || destination.prune(NonZeroU32::MAX, &mut Vec::new());
+    clean()?;
+    previous.iter().try_for_each(|manifest| destination.check_copies(manifest))?;
+    destination.repair_copies()?;
+    let run = Run { destination, order, options, number, previous: previous.as_ref() };
+    let written = match run.write() {
+        // What was written does not read back. A second failure is the destination's.
+        Err(BackupError::Damaged(_)) => clean().and_then(|()| run.write()),
+        written => written,
+    };
+    let (mut created, may_prune) = written.inspect_err(|_| drop(clean()))?;
+    let pruned = match created.keep {
+        Some(_) if !may_prune => Err("they may have the last good copy of what is damaged".to_owned()),
+        Some(keep) => destination.prune(keep, &mut created.deleted).map_err(|error| error.to_string()),
+        None => Ok(()),
+    };
+    created.summary.notes.extend(pruned.err().map(|why| format!("old backups were not deleted: {why}")));
+    Ok(created)
 }
 
-fn write(
-    destination: &Destination,
-    order: &Order,
+/// One attempt at a backup.
+struct Run<'a> {
+    destination: &'a Destination,
+    order: &'a Order,
+    options: &'a Options,
     number: u64,
-    previous: Option<&Manifest>,
-) -> Result<Summary> {
-    let scratch = Scratch::new(order.data_dir.join(SCRATCH))?;
-    let index_before = previous.map_or(&[][..], |manifest| &manifest.index[..]);
-    let index = match Index::load(destination, index_before, scratch.path()) {
-        Err(BackupError::Damaged(_)) if previous.is_some() => {
-            drop(scratch);
-            let mut summary = write(destination, order, number, None)?;
-            summary.notes.push("the backup before this one is damaged, so all was copied again".to_owned());
-            return Ok(summary);
+    previous: Option<&'a Manifest>,
+}
+
+impl Run<'_> {
+    /// Returns the backup, and whether it has a good copy of everything, so that older ones may go.
+    fn write(&self) -> Result<(Created, bool)> {
+        let Self { destination, order, options, .. } = *self;
+        let scratch = Scratch::new(order.data_dir.join(SCRATCH))?;
+        let (index, base) = self.load_index(&scratch)?;
+        let mut packs = PackWriter::new(destination, base)?;
+        let (member, place) =
+            ((&*order.data_dir, &order.sources), fs::metadata(&order.directory).at(&order.directory)?);
+        let capture = Capture::new(member, &place, &index, &mut packs, &destination.progress);
+        let Findings { notes, damaged } = capture.run(&options.damaged)?;
+        packs.finish()?;
+
+        let mut manifest = self.empty_manifest();
+        let found = destination.take_damage();
+        let lines = Vec::from_iter(damaged.iter().take(DAMAGED_MAX).map(|(path, (why, is_kept))| {
+            let copy = if *is_kept { "its last good copy is kept" } else { "this backup has no good copy" };
+            format!("{} cannot be backed up ({why}): {copy}", path.display())
+        }));
+        let repaired =
+            found.first().map(|first| format!("the destination was damaged ({first}): check its disk"));
+        manifest.summary.notes = lines.iter().cloned().chain(repaired).chain(notes).collect();
+        self.read_back(&index, &packs, &mut manifest)?;
+
+        let (path, before) = (index.close()?, base.map_or(&[][..], |manifest| &manifest.index[..]));
+        (manifest.index, _) = packs.store(&File::open(&path).at(&path)?, &path, Content::Mirrored, before)?;
+        count_use(&mut manifest.packs, &manifest.index);
+        packs.finish()?;
+        manifest.mirrored =
+            packs.mirrored.iter().copied().filter(|pack| manifest.packs.contains_key(pack)).collect();
+        manifest.summary.copied_bytes = packs.copied_bytes;
+        PackReader::new(destination, &manifest.mirrored).copy(&manifest.index, &mut io::sink(), &path)?;
+        if let Some(what) = destination.take_damage().pop() {
+            return Err(BackupError::Damaged(what));
         }
-        index => index?,
-    };
-    let mut packs = PackWriter::new(destination, previous)?;
-    let (member, place) = ((&*order.data_dir, &order.sources), fs::metadata(&order.directory));
-    let place = place.at(&order.directory)?;
-    let notes = Capture::new(member, &place, &index, &mut packs, &destination.progress).run()?;
+        destination.commit(&manifest)?;
+        // It exists now, so a copy that does not read back is no reason for another attempt under this number.
+        destination.repair_copies()?;
+        destination
+            .manifest(self.number)
+            .map_err(|error| io::Error::other(error.to_string()))
+            .at(&order.directory)?;
 
-    let (mut used, mut files, mut bytes) = (BTreeMap::new(), 0, 0);
-    index.for_each(|_, entry| {
-        destination.progress.advance(0);
-        count_use(&mut used, &entry.chunks);
-        files += u64::from(entry.stamp.is_some());
-        bytes += entry.bytes;
-        Ok(())
-    })?;
-    let path = index.close()?;
-    let (index, _) = packs.store(&File::open(&path).at(&path)?, &path, Content::Changing, index_before)?;
-    count_use(&mut used, &index);
-    packs.finish()?;
+        let is_whole = damaged.values().all(|(_, is_kept)| *is_kept)
+            && !manifest.packs.keys().any(|pack| destination.is_marked_damaged(*pack));
+        Ok((
+            Created { summary: manifest.summary, keep: manifest.keep, deleted: Vec::new(), damaged: lines },
+            is_whole,
+        ))
+    }
 
-    let summary = Summary {
-        number,
-        time: order.now,
-        release: env!("CARGO_PKG_VERSION").to_owned(),
-        name: order.name.clone(),
-        node: order.node,
-        cluster: order.cluster,
-        has_ca: order.data_dir.join(AUTHORITY_DIRECTORY).is_dir(),
-        data_dir: order.data_dir.clone(),
-        sources: order.sources.clone(),
-        files,
-        bytes,
-        copied_bytes: packs.copied_bytes,
-        notes,
-    };
-    let manifest = Manifest { summary, index, packs: used };
-    destination.commit(&manifest)?;
-    Ok(manifest.summary)
+    /// Returns the index to begin with, and the backup that it is of. A share of that one's data is checked.
+    fn load_index(&self, scratch: &Scratch) -> Result<(Index, Option<&Manifest>)> {
+        if let Some(base) = self.previous.filter(|_| !self.order.is_full) {
+            let mut packs = PackReader::new(self.destination, &base.mirrored);
+            if let Some(index) = if_whole(Index::load(&mut packs, &base.index, scratch.path()))? {
+                scrub::check_share(&index, base, &mut packs, &self.destination.progress)?;
+                return Ok((index, Some(base)));
+            }
+        }
+        Ok((
+            Index::load(&mut PackReader::new(self.destination, &BTreeSet::new()), &[], scratch.path())?,
+            None,
+        ))
+    }
+
+    /// Reads the new chunks of the files, and counts all into the manifest.
+    fn read_back(&self, index: &Index, packs: &PackWriter<'_>, manifest: &mut Manifest) -> Result<()> {
+        let mut reader = PackReader::new(self.destination, &packs.mirrored);
+        index.for_each(|path, entry| {
+            self.destination.progress.advance(0);
+            count_use(&mut manifest.packs, &entry.chunks);
+            manifest.summary.files += u64::from(entry.stamp.is_some());
+            manifest.summary.has_ca |= path.starts_with(AUTHORITY_DIRECTORY);
+            manifest.summary.bytes += entry.bytes;
+            manifest.vital.extend(layout::is_vital(path).then(|| (path.into(), entry.clone())));
+            let mut new = entry.chunks.iter().filter(|chunk| packs.written.contains(&chunk.pack));
+            new.try_for_each(|chunk| reader.copy(&[*chunk], &mut io::sink(), path))
+        })
+    }
+
+    fn empty_manifest(&self) -> Manifest {
+        let Self { order, options, number, previous, .. } = *self;
+        let stored = previous.and_then(|manifest| manifest.keep);
+        let keep = match options.retention {
+            Retention::Set => Some(order.keep),
+            Retention::SetIfMissing => stored.or(Some(order.keep)),
+            Retention::Stored => stored,
+        };
+        // A member that is stopped is expected where it was.
+        let known = previous.filter(|_| options.addresses.is_empty()).map(|manifest| &manifest.addresses);
+        let summary = Summary {
+            number,
+            time: order.now,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            name: order.name.clone(),
+            node: order.node,
+            cluster: order.cluster,
+            has_ca: false,
+            data_dir: order.data_dir.clone(),
+            sources: order.sources.clone(),
+            files: 0,
+            bytes: 0,
+            copied_bytes: 0,
+            notes: Vec::new(),
+        };
+        let (index, packs, mirrored, vital) = Default::default();
+        Manifest {
+            summary,
+            index,
+            packs,
+            mirrored,
+            vital,
+            keep,
+            addresses: known.unwrap_or(&options.addresses).clone(),
+        }
+    }
 }
 
 fn count_use(used: &mut BTreeMap<u64, u64>, chunks: &[Chunk]) {

@@ -4,16 +4,21 @@
 //! lineside-backup.json   the format, and the key under its passphrase
 //! backups/NUMBER         a manifest, encrypted
 //! packs/ID               chunks, each encrypted
+//! *.copy                 the same bytes again
+//! packs/ID.damaged       empty: no later backup relies on this pack
 //! lock                   held while a backup is made
 //! ```
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
     fs::{self, File, OpenOptions, TryLockError},
     io::Read as _,
+    net::SocketAddr,
     num::NonZeroU32,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use lineside_certs::{DataKey, SealError};
@@ -25,12 +30,15 @@ use serde_json::{Value, json};
 
 use crate::{
     BackupError, Progress, Sources,
-    error::{At as _, Result, if_found},
+    error::{At as _, Result, if_found, if_whole, read_at},
+    index::Entry,
 };
 
 const KEY_FILE: &str = "lineside-backup.json";
 const MANIFESTS: &str = "backups";
 const PACKS: &str = "packs";
+const COPY: &str = "copy";
+const DAMAGED: &str = "damaged";
 const LOCK_FILE: &str = "lock";
 
 /// The format that this release writes.
@@ -43,7 +51,11 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 pub struct Destination {
     directory: PathBuf,
     pub(crate) key: DataKey,
+    /// The contents that the key was read from.
+    key_file: Vec<u8>,
     pub(crate) progress: Progress,
+    /// The files that reads have found damaged, also where a second copy made up for it.
+    damage: Mutex<BTreeSet<String>>,
 }
 
 /// What one backup is.
@@ -94,6 +106,18 @@ pub(crate) struct Manifest {
     pub(crate) index: Vec<Chunk>,
     /// The bytes that it uses of each pack.
     pub(crate) packs: BTreeMap<u64, u64>,
+    /// The packs that have a second copy. This and all below is empty in a backup of 0.5.0.
+    #[serde(default)]
+    pub(crate) mirrored: BTreeSet<u64>,
+    /// The index's vital entries, so that they do not depend on it.
+    #[serde(default)]
+    pub(crate) vital: Vec<(OsString, Entry)>,
+    /// The destination's retention. Here it is authenticated, so no damage can shorten it.
+    #[serde(default)]
+    pub(crate) keep: Option<NonZeroU32>,
+    /// Where the member listened.
+    #[serde(default)]
+    pub(crate) addresses: Vec<SocketAddr>,
 }
 
 impl Destination {
@@ -102,34 +126,47 @@ impl Destination {
     /// # Errors
     /// It has none, or the passphrase is wrong, or it is damaged or of a newer release.
     pub fn open(directory: &Path, passphrase: &str, progress: Progress) -> Result<Self> {
-        let damaged = |why: &str| BackupError::Damaged(format!("{KEY_FILE} {why}"));
         let subdirectories = [MANIFESTS, PACKS].map(|name| directory.join(name));
         if let Some(link) = subdirectories.iter().find(|path| path.is_symlink()) {
             return Err(BackupError::Outside(link.clone()));
         }
-        let Some(bytes) = read(&directory.join(KEY_FILE))? else {
-            let is_used = subdirectories.iter().any(|path| path.exists());
-            return Err(if is_used { damaged("is missing") } else { BackupError::Missing(directory.into()) });
-        };
-        let file: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        match file["format"].as_u64() {
-            Some(FORMAT) => {}
-            Some(format) if format > FORMAT => return Err(BackupError::Newer(format!("format {format}"))),
-            Some(_) | None => return Err(damaged("cannot be parsed")),
+        let files = copies(directory.join(KEY_FILE));
+        if !disk::is_there(&files[0]).at(directory)?
+            && files.iter().chain(&subdirectories).all(|path| !path.exists())
+        {
+            return Err(BackupError::Missing(directory.into()));
         }
-        let key = DataKey::open(&file["key"].to_string(), passphrase).map_err(|error| match error {
-            SealError::Wrong => BackupError::WrongPassphrase,
-            SealError::Newer => BackupError::Newer("by its key".to_owned()),
-            SealError::Damaged(why) => damaged(&format!("has no usable key ({why})")),
-        })?;
-        progress.advance(0);
-        Ok(Self { directory: directory.to_owned(), key, progress })
+        let (mut errors, mut tried) = (Vec::new(), None);
+        for file in files {
+            let opened = match read_expected(&file) {
+                // Each attempt takes as long as a guess of the passphrase is meant to.
+                Ok(bytes) if tried.replace(bytes.clone()).as_ref() == Some(&bytes) => break,
+                read => read.and_then(|bytes| Ok((open_key(&bytes, passphrase)?, bytes))),
+            };
+            progress.advance(0);
+            match opened {
+                Ok((key, key_file)) => {
+                    return Ok(Self {
+                        directory: directory.to_owned(),
+                        key,
+                        key_file,
+                        progress,
+                        damage: Mutex::default(),
+                    });
+                }
+                Err(error @ BackupError::Outside(_)) => return Err(error),
+                // A changed bit can also look like another passphrase or a newer format.
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.sort_by_key(|error| matches!(error, BackupError::Damaged(_)));
+        Err(errors.remove(0))
     }
 
     /// Whether a directory has been a destination, so that its passphrase is set.
     #[must_use]
     pub fn exists(directory: &Path) -> bool {
-        directory.join(KEY_FILE).exists()
+        copies(directory.join(KEY_FILE)).iter().any(|file| file.exists())
     }
 
     /// Makes an existing directory a destination.
@@ -138,8 +175,70 @@ impl Destination {
         let sealed: Value = serde_json::from_str(&sealed).expect("a sealed key is JSON");
         let (path, file) = (directory.join(KEY_FILE), json!({"format": FORMAT, "key": sealed}));
         progress.advance(0);
-        disk::write_new(&path, format!("{file:#}\n").as_bytes(), SECRET_MODE).at(&path)?;
-        Ok(Self { directory: directory.to_owned(), key, progress })
+        let key_file = format!("{file:#}\n").into_bytes();
+        disk::write_new(&path, &key_file, SECRET_MODE).at(&path)?;
+        Ok(Self { directory: directory.to_owned(), key, key_file, progress, damage: Mutex::default() })
+    }
+
+    /// Notes damage that a read has met.
+    pub(crate) fn noted<T>(&self, result: Result<T>) -> Result<T> {
+        if let Err(BackupError::Damaged(what)) = &result {
+            self.damage().insert(what.clone());
+        }
+        result
+    }
+
+    /// Returns the damaged files that were met since the last call.
+    pub(crate) fn take_damage(&self) -> Vec<String> {
+        std::mem::take(&mut *self.damage()).into_iter().collect()
+    }
+
+    fn damage(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has the next backup copy a pack's files again. At a read-only destination that waits for its own check.
+    pub(crate) fn mark_damaged(&self, pack: u64) {
+        drop(File::create_new(self.pack_path(pack).with_added_extension(DAMAGED)));
+    }
+
+    pub(crate) fn is_marked_damaged(&self, pack: u64) -> bool {
+        self.pack_path(pack).with_added_extension(DAMAGED).exists()
+    }
+
+    /// Notes which copies of the key file and of a manifest differ from the ones that were read.
+    pub(crate) fn check_copies(&self, manifest: &Manifest) -> Result<()> {
+        if manifest.mirrored.is_empty() {
+            return Ok(());
+        }
+        let number = manifest.summary.number;
+        let (bytes, _) = self.read_manifest(number)?;
+        for (path, bytes) in
+            [(self.directory.join(KEY_FILE), &self.key_file), (self.manifest_path(number), &bytes)]
+        {
+            for file in copies(path) {
+                let read = read_expected(&file)
+                    .and_then(|found| if found == *bytes { Ok(()) } else { Err(changed(&file)) });
+                if_whole(self.noted(read))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the missing and damaged copies of the key file and of the manifests.
+    pub(crate) fn repair_copies(&self) -> Result<()> {
+        let repair = |path: PathBuf, bytes: &[u8]| {
+            let mut wrong = copies(path)
+                .into_iter()
+                .filter(|file| !read_expected(file).is_ok_and(|found| found == bytes));
+            wrong.try_for_each(|file| disk::write_whole(&file, bytes, SECRET_MODE).at(&file))
+        };
+        for number in self.list(MANIFESTS, 10, Self::manifest_path)? {
+            if let Some((bytes, _)) = if_whole(self.read_manifest(number))? {
+                repair(self.manifest_path(number), &bytes)?;
+            }
+        }
+        repair(self.directory.join(KEY_FILE), &self.key_file)
     }
 
     /// Keeps other machines from writing here until the file is dropped.
@@ -176,14 +275,33 @@ impl Destination {
         Ok(self.manifest(number)?.summary)
     }
 
+    /// Where the member of a backup listened, as far as that is known.
+    #[must_use]
+    pub fn addresses(&self, number: u64) -> Vec<SocketAddr> {
+        self.manifest(number).map(|manifest| manifest.addresses).unwrap_or_default()
+    }
+
     pub(crate) fn manifest(&self, number: u64) -> Result<Manifest> {
-        let path = self.manifest_path(number);
-        let mut bytes = read(&path)?.ok_or_else(|| BackupError::Missing(path.clone()))?;
-        self.progress.advance(0);
-        let json = self.key.decrypt(&format!("backup {number}"), &mut bytes);
-        let json = json.ok_or_else(|| BackupError::Damaged(format!("{} was changed", path.display())))?;
-        // It is authentic, so only another release can have written it differently.
-        serde_json::from_slice(json).map_err(|error| BackupError::Newer(error.to_string()))
+        Ok(self.read_manifest(number)?.1)
+    }
+
+    /// Returns the first copy that is whole, as it is stored and decoded.
+    fn read_manifest(&self, number: u64) -> Result<(Vec<u8>, Manifest)> {
+        let decode = |file: &Path| {
+            let stored = read_expected(file)?;
+            self.progress.advance(0);
+            let mut bytes = stored.clone();
+            let json =
+                self.key.decrypt(&format!("backup {number}"), &mut bytes).ok_or_else(|| changed(file))?;
+            // It is authentic, so only another release can have written it differently.
+            Ok((stored, serde_json::from_slice(json).map_err(|error| BackupError::Newer(error.to_string()))?))
+        };
+        let [first, second] = copies(self.manifest_path(number));
+        match decode(&first) {
+            Err(BackupError::Damaged(_)) if second.exists() => decode(&second),
+            Err(BackupError::Damaged(_)) if !first.exists() => Err(BackupError::Missing(first)),
+            decoded => decoded,
+        }
     }
 
     /// Every backup by its number, with `None` for a damaged manifest.
@@ -202,18 +320,19 @@ impl Destination {
         let path = self.manifest_path(number);
         let mut bytes = serde_json::to_vec(manifest).at(&path)?;
         self.key.encrypt(&format!("backup {number}"), &mut bytes);
-        disk::write_new(&path, &bytes, SECRET_MODE).at(&path)
+        copies(path).iter().try_for_each(|file| disk::write_new(file, &bytes, SECRET_MODE).at(file))
     }
 
-    /// Deletes what is older than the newest `keep` readable backups, and then the packs that no backup uses.
-    pub(crate) fn prune(&self, keep: NonZeroU32) -> Result<()> {
+    /// Deletes what is older than the newest `keep` readable backups, and then the packs that no backup uses. The
+    /// backups are added to `deleted`.
+    pub(crate) fn prune(&self, keep: NonZeroU32, deleted: &mut Vec<u64>) -> Result<()> {
         let mut old = self.manifests()?;
         let mut readable = old.iter().rev().filter(|(_, manifest)| manifest.is_some());
         let oldest = readable.nth(keep.get() as usize - 1).map_or(0, |(number, _)| *number);
         let kept = old.split_off(&oldest);
         for number in old.into_keys() {
-            let path = self.manifest_path(number);
-            fs::remove_file(&path).at(&path)?;
+            remove(self.manifest_path(number))?;
+            deleted.push(number);
             self.progress.advance(0);
         }
         // After a power cut, no manifest may be back without its packs.
@@ -226,8 +345,7 @@ impl Destination {
         let used: BTreeSet<_> =
             manifests.into_iter().flat_map(|manifest| manifest.packs.into_keys()).collect();
         for pack in self.list(PACKS, 16, Self::pack_path)?.into_iter().filter(|pack| !used.contains(pack)) {
-            let path = self.pack_path(pack);
-            if_found(fs::remove_file(&path)).at(&path)?;
+            remove(self.pack_path(pack))?;
             self.progress.advance(0);
         }
         Ok(())
@@ -245,28 +363,62 @@ impl Destination {
     fn list(&self, name: &str, radix: u32, path_of: fn(&Self, u64) -> PathBuf) -> Result<Vec<u64>> {
         let (path, mut numbers) = (self.directory.join(name), Vec::new());
         for entry in if_found(fs::read_dir(&path)).at(&path)?.into_iter().flatten() {
-            let name = entry.at(&path)?.file_name();
+            let mut name = PathBuf::from(entry.at(&path)?.file_name());
+            if name.extension().is_some_and(|it| it == COPY || it == DAMAGED) {
+                name.set_extension("");
+            }
             let number = name.to_str().and_then(|name| u64::from_str_radix(name, radix).ok());
             numbers.extend(number.filter(|number| path_of(self, *number) == path.join(&name)));
         }
         numbers.sort_unstable();
+        numbers.dedup();
         Ok(numbers)
     }
 }
 
 /// Opens a file of a destination, which must not be a link.
-pub(crate) fn open_file(path: &Path) -> Result<Option<File>> {
+pub(crate) fn open_file(path: &Path) -> Result<File> {
     match OpenOptions::new().read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path) {
         Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
             Err(BackupError::Outside(path.to_owned()))
         }
-        file => if_found(file).at(path),
+        file => read_at(if_found(file), path)?
+            .ok_or_else(|| BackupError::Damaged(format!("{} is missing", path.display()))),
     }
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>> {
-    let Some(file) = open_file(path)? else { return Ok(None) };
+/// A file and its second copy.
+pub(crate) fn copies(path: PathBuf) -> [PathBuf; 2] {
+    let second = path.with_added_extension(COPY);
+    [path, second]
+}
+
+pub(crate) fn changed(path: &Path) -> BackupError {
+    BackupError::Damaged(format!("{} was changed", path.display()))
+}
+
+fn remove(path: PathBuf) -> Result<()> {
+    let mut files = [path.with_added_extension(DAMAGED)].into_iter().chain(copies(path));
+    files.try_for_each(|file| if_found(fs::remove_file(&file)).map(drop).at(&file))
+}
+
+fn open_key(bytes: &[u8], passphrase: &str) -> Result<DataKey> {
+    let damaged = |why: &str| BackupError::Damaged(format!("{KEY_FILE} {why}"));
+    let file: Value = serde_json::from_slice(bytes).unwrap_or_default();
+    match file["format"].as_u64() {
+        Some(FORMAT) => {}
+        Some(format) if format > FORMAT => return Err(BackupError::Newer(format!("format {format}"))),
+        Some(_) | None => return Err(damaged("cannot be parsed")),
+    }
+    DataKey::open(&file["key"].to_string(), passphrase).map_err(|error| match error {
+        SealError::Wrong => BackupError::WrongPassphrase,
+        SealError::Newer => BackupError::Newer("by its key".to_owned()),
+        SealError::Damaged(why) => damaged(&format!("has no usable key ({why})")),
+    })
+}
+
+fn read_expected(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).at(path)?;
-    Ok(Some(bytes))
+    read_at(open_file(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes), path)?;
+    Ok(bytes)
 }

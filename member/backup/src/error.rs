@@ -78,7 +78,8 @@ impl BackupError {
                 "give each member a directory of its own; to replace that machine, use `lineside restore`"
             }
             Self::WrongPassphrase => {
-                "use that of the first backup in this directory; if this is it, lineside-backup.json is damaged"
+                "use that of the first backup in this directory; spaces at the end of a file's line count. If this is it, \
+                 lineside-backup.json is damaged"
             }
             Self::ShortPassphrase => "choose a longer one",
             Self::Newer(_) => "use that release, or a later one",
@@ -91,7 +92,7 @@ impl BackupError {
             Self::Io { error, .. } => match error.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space there",
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                    "give this user access; a service also needs the directory in ReadWritePaths="
+                    "give this user access; a service also needs a local directory above it in ReadWritePaths="
                 }
                 _ => "check the disk or the mount",
             },
@@ -108,6 +109,24 @@ pub(crate) trait At<T> {
 impl<T, E: Into<io::Error>> At<T> for std::result::Result<T, E> {
     fn at(self, path: &Path) -> Result<T> {
         self.map_err(|error| BackupError::Io { path: path.to_owned(), error: error.into() })
+    }
+}
+
+/// As [`At::at`] for a read at the destination, where a bad sector is damage like any other.
+pub(crate) fn read_at<T>(result: io::Result<T>, path: &Path) -> Result<T> {
+    let why = match &result {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => "is truncated",
+        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => "cannot be read",
+        _ => return result.at(path),
+    };
+    Err(BackupError::Damaged(format!("{} {why}", path.display())))
+}
+
+/// `None` for damage, which the destination has noted.
+pub(crate) fn if_whole<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(BackupError::Damaged(_)) => Ok(None),
+        result => result.map(Some),
     }
 }
 

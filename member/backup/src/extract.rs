@@ -1,11 +1,9 @@
-//! Reads backups: to check them, or to write one's files.
+//! Writes the files of a backup, and leaves out what is damaged.
 
 use std::{
-    collections::HashSet,
-    fs::{DirBuilder, File, OpenOptions, Permissions},
-    io,
+    fs::{self, DirBuilder, File, OpenOptions, Permissions},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -13,38 +11,26 @@ use lineside_disk::SECRET_MODE;
 
 use crate::{
     BackupError, Destination, Scratch, Summary,
-    error::{At as _, Result},
+    destination::Manifest,
+    error::{At as _, Result, if_found, if_whole},
     index::{Entry, Index},
-    layout,
+    layout::{self, LEFTOVERS, MODELS},
     packs::PackReader,
 };
 
 /// Written data is synced at this size, so that waiting for it is never taken for a hung disk.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
-/// Reads all that each backup has, and returns its summary or what is wrong with it. `scratch` is a free path.
-///
-/// # Errors
-/// There is no backup.
-pub fn verify(destination: &Destination, scratch: &Path) -> Result<Vec<(u64, Result<Summary>)>> {
-    let (mut packs, mut checked) = (PackReader::new(destination), HashSet::new());
-    let mut check = |path: &Path, entry: &Entry| -> Result<()> {
-        for chunk in &entry.chunks {
-            // Most chunks are shared with the backup before.
-            if !checked.contains(&(chunk.pack, chunk.offset)) {
-                packs.copy(&[*chunk], &mut io::sink(), path)?;
-                checked.insert((chunk.pack, chunk.offset));
-            }
-        }
-        Ok(())
-    };
-    let numbers = destination.numbers()?.into_iter();
-    let mut results: Vec<_> =
-        numbers.map(|number| (number, for_each(destination, number, scratch, &mut check))).collect();
-    // One that the retention has deleted meanwhile is not damaged.
-    let numbers = destination.numbers()?;
-    results.retain(|(number, result)| result.is_ok() || numbers.contains(number));
-    Ok(results)
+/// What [`salvage`] has written.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The backup.
+    pub summary: Summary,
+    /// What was left out: the damaged files, and what must not be used without them.
+    pub lost: Vec<String>,
+    /// The damaged files of the destination, also those whose second copy is whole.
+    pub damage: Vec<String>,
 }
 
 /// Writes the files of a backup into an empty directory, durably. `scratch` is a free path.
@@ -52,21 +38,89 @@ pub fn verify(destination: &Destination, scratch: &Path) -> Result<Vec<(u64, Res
 /// # Errors
 /// The backup is missing, damaged or newer, or the disk refuses. Some files may have been written.
 pub fn extract(destination: &Destination, number: u64, to: &Path, scratch: &Path) -> Result<Summary> {
-    let root = File::open(to).at(to)?;
-    let (mut packs, mut unsynced) = (PackReader::new(destination), 0);
-    let create_directory = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path).at(path);
-    let summary = for_each(destination, number, scratch, &mut |name, entry| {
-        let path = to.join(name);
+    let Salvaged { summary, lost, damage } = salvage(destination, number, to, scratch)?;
+    if lost.is_empty() { Ok(summary) } else { Err(BackupError::Damaged(damage.join(", "))) }
+}
+
+/// As [`extract`], but only a damaged vital file is an error.
+///
+/// # Errors
+/// As [`extract`].
+pub fn salvage(destination: &Destination, number: u64, to: &Path, scratch: &Path) -> Result<Salvaged> {
+    let (manifest, mut files) = (restorable(destination, number)?, Vec::new());
+    let mut writer = Writer::new(destination, &manifest, to)?;
+    writer.write_vital(&manifest, scratch)?;
+    let scratch = Scratch::new(scratch.to_owned())?;
+    let lost = if let Some(index) = if_whole(Index::load(&mut writer.packs, &manifest.index, scratch.path()))?
+    {
+        index.for_each(|name, entry| {
+            destination.progress.advance(0);
+            if !layout::is_vital(name) && if_whole(writer.write(name, entry))?.is_none() {
+                fs::remove_file(to.join(name)).at(to)?;
+                files.push(name.to_owned());
+            }
+            Ok(())
+        })?;
+        set_aside(to, &files)?
+            .into_iter()
+            .chain(files.iter().map(|name| name.display().to_string()))
+            .collect()
+    } else {
+        vec!["all models, images, records and jobs, since their index is damaged".to_owned()]
+    };
+    rustix::fs::syncfs(&writer.root).at(to)?;
+    Ok(Salvaged { summary: manifest.summary.clone(), lost, damage: destination.take_damage() })
+}
+
+/// Writes only the CA, the identity, the settings and the secrets, and does not wait for the disk.
+///
+/// # Errors
+/// As [`extract`].
+pub fn extract_vital(destination: &Destination, number: u64, to: &Path, scratch: &Path) -> Result<()> {
+    let manifest = destination.manifest(number)?;
+    Writer::new(destination, &manifest, to)?.write_vital(&manifest, scratch)
+}
+
+struct Writer<'a> {
+    packs: PackReader<'a>,
+    to: &'a Path,
+    root: File,
+    unsynced: u64,
+}
+
+impl<'a> Writer<'a> {
+    fn new(destination: &'a Destination, manifest: &'a Manifest, to: &'a Path) -> Result<Self> {
+        Ok(Self {
+            packs: PackReader::new(destination, &manifest.mirrored),
+            to,
+            root: File::open(to).at(to)?,
+            unsynced: 0,
+        })
+    }
+
+    fn write_vital(&mut self, manifest: &Manifest, scratch: &Path) -> Result<()> {
+        if !manifest.vital.is_empty() {
+            return manifest.vital.iter().try_for_each(|(name, entry)| self.write(Path::new(name), entry));
+        }
+        // A backup of 0.5.0 has them only in its index.
+        let scratch = Scratch::new(scratch.to_owned())?;
+        let index = Index::load(&mut self.packs, &manifest.index, scratch.path())?;
+        index.for_each(|name, entry| if layout::is_vital(name) { self.write(name, entry) } else { Ok(()) })
+    }
+
+    fn write(&mut self, name: &Path, entry: &Entry) -> Result<()> {
+        check_path(name)?;
+        let path = self.to.join(name);
         let Some(stamp) = entry.stamp else { return create_directory(&path) };
-        create_directory(path.parent().unwrap_or(to))?;
+        create_directory(path.parent().unwrap_or(self.to))?;
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(SECRET_MODE).open(&path).at(&path)?;
         for chunk in &entry.chunks {
-            packs.copy(&[*chunk], &mut file, &path)?;
-            unsynced += u64::from(chunk.bytes);
-            if unsynced >= UNSYNCED_BYTES_MAX {
-                rustix::fs::syncfs(&root).at(to)?;
-                unsynced = 0;
+            self.packs.copy(&[*chunk], &mut file, &path)?;
+            self.unsynced += u64::from(chunk.bytes);
+            if self.unsynced >= UNSYNCED_BYTES_MAX {
+                rustix::fs::syncfs(&self.root).at(self.to)?;
+                self.unsynced = 0;
             }
         }
         file.set_permissions(Permissions::from_mode(stamp.mode)).at(&path)?;
@@ -74,30 +128,46 @@ pub fn extract(destination: &Destination, number: u64, to: &Path, scratch: &Path
         let (seconds, nanoseconds) = stamp.modified;
         let since = Duration::new(seconds.try_into().unwrap_or(0), nanoseconds.try_into().unwrap_or(0));
         file.set_modified(UNIX_EPOCH + since).at(&path)
-    })?;
-    rustix::fs::syncfs(&root).at(to)?;
-    Ok(summary)
+    }
 }
 
-/// Visits the entries of a backup that this release can restore.
-fn for_each(
-    destination: &Destination,
-    number: u64,
-    scratch: &Path,
-    visit: &mut dyn FnMut(&Path, &Entry) -> Result<()>,
-) -> Result<Summary> {
+/// Moves what depends on a `lost` file out of the member's way, and names it.
+fn set_aside(root: &Path, lost: &[PathBuf]) -> Result<Vec<String>> {
+    let mut moved = Vec::new();
+    for top in [MODELS, "copies", "records", "jobs"].map(Path::new) {
+        for entry in if_found(fs::read_dir(root.join(top))).at(root)?.into_iter().flatten() {
+            let name = top.join(entry.at(root)?.file_name());
+            if lost.iter().any(|file| layout::depends_on(&name, file)) {
+                let aside = root.join(LEFTOVERS).join(&name);
+                create_directory(&root.join(LEFTOVERS).join(top))?;
+                // An earlier restore may have left the same there.
+                drop(fs::remove_dir_all(&aside));
+                fs::rename(root.join(&name), &aside).at(&aside)?;
+                moved.push(format!("{} (what is left of it is in {LEFTOVERS})", name.display()));
+            }
+        }
+    }
+    Ok(moved)
+}
+
+/// Returns the manifest of a backup that this release can restore. The destination's notes of damage begin anew.
+pub(crate) fn restorable(destination: &Destination, number: u64) -> Result<Manifest> {
     let manifest = destination.manifest(number)?;
     // Its databases and settings may have formats that only show at the start.
     if version(&manifest.summary.release) > version(env!("CARGO_PKG_VERSION")) {
         return Err(BackupError::Newer(manifest.summary.release));
     }
-    let scratch = Scratch::new(scratch.to_owned())?;
-    let index = Index::load(destination, &manifest.index, scratch.path())?;
-    index.for_each(|path, entry| {
-        destination.progress.advance(0);
-        if layout::is_inside(path) { visit(path, entry) } else { Err(BackupError::Outside(path.to_owned())) }
-    })?;
-    Ok(manifest.summary)
+    destination.take_damage();
+    destination.check_copies(&manifest)?;
+    Ok(manifest)
+}
+
+pub(crate) fn check_path(name: &Path) -> Result<()> {
+    if layout::is_inside(name) { Ok(()) } else { Err(BackupError::Outside(name.to_owned())) }
+}
+
+fn create_directory(path: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).at(path)
 }
 
 fn version(release: &str) -> Vec<u64> {

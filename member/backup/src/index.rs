@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupError, Destination,
+    BackupError,
     destination::Chunk,
     error::{At as _, Result},
     packs::PackReader,
@@ -49,9 +49,9 @@ pub(crate) struct Index {
 
 impl Index {
     /// Loads the index that has these chunks into an empty directory. Without chunks it is empty.
-    pub(crate) fn load(destination: &Destination, chunks: &[Chunk], scratch: &Path) -> Result<Self> {
+    pub(crate) fn load(packs: &mut PackReader<'_>, chunks: &[Chunk], scratch: &Path) -> Result<Self> {
         let path = scratch.join("index");
-        PackReader::new(destination).copy(chunks, &mut File::create(&path).at(&path)?, &path)?;
+        packs.copy(chunks, &mut File::create(&path).at(&path)?, &path)?;
         let db = Connection::open(&path)?;
         db.execute("ATTACH ? AS work", (bytes(&scratch.join("seen")),))?;
         db.pragma_update_and_check(None, "journal_mode", "OFF", |_| Ok(()))?;
@@ -63,6 +63,14 @@ impl Index {
     pub(crate) fn see(&self, path: &Path, pass: i32) -> Result<bool> {
         let sql = "INSERT INTO seen VALUES (?1, ?2) ON CONFLICT DO UPDATE SET pass = ?2 WHERE pass <> ?2";
         Ok(self.db.prepare_cached(sql)?.execute((bytes(path), pass))? > 0)
+    }
+
+    /// Keeps the entries of a path and of all below it as the last backup had them. Returns whether there are any.
+    pub(crate) fn carry_over(&self, path: &Path) -> Result<bool> {
+        // A zero follows the slash in ASCII.
+        let [first, end] = [b"/", b"0"].map(|next| [bytes(path), next].concat());
+        let sql = "REPLACE INTO seen SELECT path, 0 FROM files WHERE path = ? OR (path >= ? AND path < ?)";
+        Ok(self.db.execute(sql, (bytes(path), first, end))? > 0)
     }
 
     /// Removes the paths that neither this pass nor one below 1 has found. Returns whether there were any.

@@ -13,6 +13,29 @@ pub(crate) const MODELS: &str = "models";
 /// In a backup, `DATA/models` of a member whose repository is elsewhere.
 pub(crate) const UNUSED_MODELS: &str = "restored/unused-models";
 
+/// In a restored data directory: what is left of the models and stores that have lost a file.
+pub(crate) const LEFTOVERS: &str = "restored/incomplete";
+
+pub(crate) const RECORDS: &str = "records/records.db";
+pub(crate) const IMAGES: &str = "records/images";
+pub(crate) const JOBS: &str = "jobs/jobs.db";
+pub(crate) const PAYLOADS: &str = "jobs/payloads";
+
+/// What a member cannot safely run without, and the large files among that. Both as in [`RULES`].
+const VITAL: [&str; 10] = [
+    "ca/",
+    "identity/",
+    "settings.*",
+    OWN_SETTINGS,
+    "secrets/",
+    "restored/",
+    "state/",
+    "copies/*.json",
+    "records/owners.json",
+    "jobs/webhook.key",
+];
+const NOT_VITAL: [&str; 3] = ["*/audit.jsonl*", "restored/*models/", "restored/incomplete/"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// Copied again until none of these files changes, so that they are all of one moment.
@@ -86,6 +109,7 @@ const RULES: &[(&str, Rule)] = &[
     ("state/cordoned", Rule::Recreatable),
     // A restored member has to hear from the other one, or from a person.
     ("state/pairs.json", Rule::Recreatable),
+    ("state/original.json", Rule::Recreatable),
     ("state/runs", Rule::Recreatable),
     ("state/*.damaged", Rule::Recreatable),
     ("cache/", Rule::Recreatable),
@@ -101,6 +125,27 @@ pub(crate) fn rule(path: &Path) -> Option<Rule> {
         return Some(Rule::Recreatable);
     }
     RULES.iter().find(|(pattern, _)| matches(pattern, &path)).map(|(_, rule)| *rule)
+}
+
+/// Whether a path is written anew and twice in each backup, and restored only together with all others like it.
+pub(crate) fn is_vital(path: &Path) -> bool {
+    let path = path.to_string_lossy();
+    let fits = |pattern: &&str| matches(pattern, &path);
+    VITAL.iter().any(fits) && !NOT_VITAL.iter().any(fits)
+}
+
+/// Whether `entry`, which is directly below a top directory, must not be used without the file `lost`.
+pub(crate) fn depends_on(entry: &Path, lost: &Path) -> bool {
+    // Without its settings a model gives other results, and without its newest version an older one would serve.
+    let model = |path: &Path| {
+        let (top, name) = (path.iter().next()?.to_str()?, path.iter().nth(1)?.to_str()?);
+        [MODELS, "copies"].contains(&top).then(|| name.split('.').next().map(str::to_owned))?
+    };
+    // A new database would give their names to other rows.
+    let is_of_database =
+        [(RECORDS, IMAGES), (JOBS, PAYLOADS)].map(|(db, files)| (Path::new(db), Path::new(files)));
+    is_of_database.contains(&(lost, entry))
+        || model(lost).is_some() && model(lost) == model(entry) && !is_vital(entry)
 }
 
 /// Where a backup, and a restored data directory, has the file with this absolute path.

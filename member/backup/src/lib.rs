@@ -6,8 +6,10 @@
 //!                                          manifest: the index's chunks ─► DIR/backups/NUMBER
 //! ```
 //!
-//! No file of a destination is ever changed. A backup exists once its manifest does, which is written last, and a pack
-//! is deleted once no manifest names it. So a kill at any moment leaves the earlier backups whole.
+//! The key file, the manifests, the index and the vital files are stored twice, so no single damaged file loses them.
+//!
+//! No whole file of a destination is ever changed. A backup exists once its manifest does, which is written last, and a
+//! pack is deleted once no manifest names it. So a kill at any moment leaves the earlier backups whole.
 //!
 //! Every call blocks, possibly on a hung mount: run it in a process of its own, under [`watch`]. This crate knows no
 //! socket and no settings, and gives a restored directory no new identity.
@@ -22,18 +24,21 @@ mod layout;
 mod packs;
 mod progress;
 mod scratch;
+mod scrub;
 mod snapshot;
 mod sources;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use create::{Order, create};
+pub use create::{Created, Options, Order, Retention, create, create_with};
 pub use destination::{Destination, Summary};
 pub use error::BackupError;
-pub use extract::{extract, verify};
+pub use extract::{Salvaged, extract, extract_vital, salvage};
 pub use layout::{OWN_SETTINGS, RESTORED_DIRECTORY, copy_of};
 pub use progress::{Progress, watch};
 pub use scratch::Scratch;
+pub use scrub::verify;
+pub use snapshot::check_database;
 pub use sources::Sources;
-pub use status::{Attempts, Status, StatusFile};
+pub use status::{Attempts, INCOMPLETE, Status, StatusFile};

@@ -4,7 +4,7 @@ use std::{
     panic::resume_unwind,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc::{RecvTimeoutError, sync_channel},
     },
     thread,
@@ -30,9 +30,29 @@ pub struct Progress(Arc<Counters>);
 struct Counters {
     steps: AtomicU64,
     bytes: AtomicU64,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 impl Progress {
+    /// The flag that makes reading a backup fail, for a signal handler to set.
+    #[must_use]
+    pub fn cancel_flag(&self) -> &Arc<AtomicBool> {
+        &self.0.is_cancelled
+    }
+
+    /// Counts `work` as progress while it runs. For one long call that only reads the local disk.
+    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        thread::scope(|scope| {
+            let (_running, ended) = sync_channel::<()>(0);
+            scope.spawn(move || {
+                while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+                    self.advance(0);
+                }
+            });
+            work()
+        })
+    }
+
     /// Notes that a step has ended, which moved so many bytes.
     pub(crate) fn advance(&self, bytes: u64) {
         self.0.steps.fetch_add(1, Ordering::Relaxed);

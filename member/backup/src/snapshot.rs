@@ -12,6 +12,7 @@ use std::{
 use rusqlite::{
     Connection, OpenFlags,
     backup::{Backup, StepResult},
+    ffi,
 };
 
 use crate::{
@@ -43,11 +44,26 @@ pub(crate) struct Snapshot {
     scratch: Scratch,
 }
 
+/// Checks the structure of each page of a database. SQLite's backup copies them unchecked.
+///
+/// # Errors
+/// It is damaged, or cannot be read.
+pub fn check_database(file: &Path, progress: &Progress) -> Result<()> {
+    let db = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    let found: String = progress.during(|| db.query_row("PRAGMA quick_check(1)", (), |row| row.get(0)))?;
+    let corrupt = || {
+        rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(found.replace('\n', " ")))
+    };
+    if found == "ok" { Ok(()) } else { Err(corrupt().into()) }
+}
+
 impl Snapshot {
     /// Copies the records' database; `None` if there is none.
     pub(crate) fn of_records(database: &Path, progress: &Progress) -> Result<Option<Self>> {
         let Some((snapshot, db)) = Self::begin(database)? else { return Ok(None) };
         snapshot.copy(&db, progress)?;
+        drop(db);
+        check_database(&snapshot.file, progress)?;
         Ok(Some(snapshot))
     }
 
@@ -63,6 +79,8 @@ impl Snapshot {
             }
         }
         snapshot.copy(&db, progress)?;
+        drop(db);
+        check_database(&snapshot.file, progress)?;
         Ok(Some((snapshot, gone)))
     }
 

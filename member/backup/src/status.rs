@@ -18,6 +18,9 @@ use crate::{
     error::{At as _, Result},
 };
 
+/// How the failure of a backup begins that was made without a damaged source. Another attempt would end alike.
+pub const INCOMPLETE: &str = "it is incomplete";
+
 const FILE: &str = "state/backup.json";
 const LOCK_FILE: &str = "run/backup.lock";
 

@@ -1,5 +1,7 @@
+mod damage;
+
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, Permissions},
     num::NonZeroU32,
     os::unix::fs::{PermissionsExt as _, symlink},
@@ -12,11 +14,11 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::{
-    BackupError, Destination, Order, Progress, Sources, Summary, create,
+    BackupError, Destination, Options, Order, Progress, Sources, Summary, create,
     create::add,
     extract,
     index::{Entry, Index},
-    packs::{Content, PackWriter},
+    packs::{Content, PackReader, PackWriter},
     verify,
 };
 
@@ -71,7 +73,7 @@ impl Machine {
     }
 
     fn back_up(&self) -> Summary {
-        add(&self.destination, &self.order).unwrap()
+        add(&self.destination, &self.order, &Options::default()).unwrap().summary
     }
 
     fn restore(&self, number: u64) -> Result<PathBuf, BackupError> {
@@ -226,41 +228,25 @@ fn retention_counts_only_readable_backups_and_spares_the_packs_of_missing_ones()
 
     machine.order.expects_backups = true;
     fs::rename(machine.path("nas/backups"), machine.path("away")).unwrap();
-    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Unmounted(_))));
+    assert!(matches!(
+        add(&machine.destination, &machine.order, &Options::default()),
+        Err(BackupError::Unmounted(_))
+    ));
     fs::rename(machine.path("away"), machine.path("nas/backups")).unwrap();
     assert_eq!(machine.whole_backups(), [1, 3]);
 }
 
 #[test]
-fn damage_is_found_and_the_next_backup_is_whole() {
+fn a_link_in_a_destination_is_not_followed() {
     let machine = Machine::new();
-    // It comes first in the pack, and has only its tag.
-    machine.write("data/records/images/0/1.png", b"an image");
     machine.back_up();
-    let mut stored = files(&machine.order.directory);
-    stored.retain(|path, _| path.starts_with("packs") || path.starts_with("backups"));
-    assert_eq!(stored.len(), 2);
-    for (name, bytes) in &stored {
+    for name in files(&machine.order.directory).into_keys().filter(|name| name.iter().count() == 2) {
         let path = machine.order.directory.join(name);
-        for at in [0, bytes.len() / 2, bytes.len() - 1] {
-            let mut changed = bytes.clone();
-            changed[at] ^= 1;
-            for damaged in [&changed[..], &bytes[..at]] {
-                fs::write(&path, damaged).unwrap();
-                assert_eq!(machine.whole_backups(), [0; 0], "{name:?} at {at}");
-                assert!(matches!(machine.restore(1), Err(BackupError::Damaged(_))));
-            }
-        }
-        machine.write("elsewhere", bytes);
-        fs::remove_file(&path).unwrap();
+        fs::rename(&path, machine.path("elsewhere")).unwrap();
         symlink(machine.path("elsewhere"), &path).unwrap();
         assert!(matches!(machine.restore(1), Err(BackupError::Outside(_))));
         fs::rename(machine.path("elsewhere"), &path).unwrap();
     }
-    assert_eq!(machine.whole_backups(), [1]);
-    fs::remove_dir_all(machine.path("nas/packs")).unwrap();
-    machine.back_up();
-    assert_eq!(machine.whole_backups(), [2]);
 }
 
 #[test]
@@ -287,7 +273,8 @@ fn a_path_that_leads_out_or_a_newer_release_is_not_restored() {
     machine.back_up();
     let (destination, mut manifest) = (&machine.destination, machine.destination.manifest(1).unwrap());
     let scratch = tempfile::tempdir().unwrap();
-    let index = Index::load(destination, &[], scratch.path()).unwrap();
+    let index =
+        Index::load(&mut PackReader::new(destination, &BTreeSet::new()), &[], scratch.path()).unwrap();
     index.put(Path::new("../escaped"), &Entry::default()).unwrap();
     let (path, mut packs) = (index.close().unwrap(), PackWriter::new(destination, None).unwrap());
     manifest.index = packs.store(&fs::File::open(&path).unwrap(), &path, Content::Changing, &[]).unwrap().0;
@@ -300,6 +287,7 @@ fn a_path_that_leads_out_or_a_newer_release_is_not_restored() {
     destination.commit(&manifest).unwrap();
     assert!(matches!(machine.restore(3), Err(BackupError::Newer(_))));
     machine.write("nas/lineside-backup.json", br#"{"format": 2}"#);
+    machine.write("nas/lineside-backup.json.copy", br#"{"format": 2}"#);
     let opened = Destination::open(&machine.order.directory, PASSPHRASE, Progress::default());
     assert!(matches!(opened, Err(BackupError::Newer(_))));
 }
@@ -309,11 +297,17 @@ fn only_the_member_and_its_replacement_add_backups() {
     let mut machine = Machine::new();
     machine.back_up();
     let old = std::mem::replace(&mut machine.order.node, NodeId::from_bytes([3; 16]));
-    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Foreign(_))));
+    assert!(matches!(
+        add(&machine.destination, &machine.order, &Options::default()),
+        Err(BackupError::Foreign(_))
+    ));
     machine.order.replaces = Some(old);
     machine.back_up();
     (machine.order.node, machine.order.replaces) = (old, None);
-    assert!(matches!(add(&machine.destination, &machine.order), Err(BackupError::Foreign(_))));
+    assert!(matches!(
+        add(&machine.destination, &machine.order, &Options::default()),
+        Err(BackupError::Foreign(_))
+    ));
 }
 
 #[test]

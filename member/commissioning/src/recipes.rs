@@ -8,6 +8,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use lineside_certs::AuditEvent;
 use lineside_gateway::{
     Dependents,
     commissioning::{CameraFailure, Engineer, OfRecipe, StationChange},
@@ -134,15 +135,20 @@ impl Commissioner {
         if let Some(blocker) = blockers.first() {
             return Err(unchanged(&blocker.sentence()));
         }
-        if plan.needs_review(&pairs) && !change.accept {
-            let outcome = self.replays.find(name, &pairs).and_then(Result::ok);
-            let Some(Ok(replays)) = outcome.as_deref() else {
-                return Err(unchanged(
-                    "it is not compared with the line: review it, or confirm it with accept",
-                ));
+        if plan.needs_review(&pairs) {
+            let objection = match self.replays.find(name, &pairs).and_then(Result::ok).as_deref() {
+                Some(Ok(replays)) => compare(&plan, &pairs, replays)
+                    .iter()
+                    .any(Compared::needs_accept)
+                    .then_some(("parts that the line rejects would pass", "confirm that with accept")),
+                _ => Some(("it is not compared with the line", "review it, or confirm it with accept")),
             };
-            if compare(&plan, &pairs, replays).iter().any(Compared::needs_accept) {
-                return Err(unchanged("parts that the line rejects would pass: confirm that with accept"));
+            match objection {
+                Some((why, remedy)) if !change.accept => return Err(unchanged(&format!("{why}: {remedy}"))),
+                Some((why, _)) => {
+                    self.directory.audit_log.note(AuditEvent::ReviewSkipped, name, &engineer.name, why).await;
+                }
+                None => {}
             }
         }
         let (roster, mut line) =

@@ -510,7 +510,7 @@ docs/operations/backups.md."
     backup.interval: live "a duration from 1s to 8760h, for example \"1h\"", if |time| BACKUP_INTERVALS.contains(time);
     "Time between scheduled backups. What is newer than the last one is lost with the machine."
     backup.keep: live "a whole number from 1 to 1000", if |count| count.get() <= 1_000;
-    "Backups that stay in a directory. Older ones are deleted after each new one. Flag: `--keep`."
+    "Scheduled backups that stay. Unless this is set, the directory's stored number counts."
     log.format: "\"auto\", \"human\" or \"json\"";
     "\"auto\" is human-readable on a terminal, and one JSON object per line otherwise."
     log.level: live "error, warn, info, debug or trace, or directives such as \"info,lineside_mesh=debug\"",

@@ -55,5 +55,6 @@ pub use sections::{
 };
 pub use settings::{AccessLog, Settings};
 pub use show::{Style, sample};
+pub use stations::retention::trim_superseded;
 pub use stations::{draft, history as station_history, judging::Judging, recipes};
 pub use units::{Size, read_time};

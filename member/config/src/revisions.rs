@@ -238,7 +238,7 @@ pub(crate) fn compact(revisions: BTreeMap<RevisionId, SettingsRevision>) -> Vec<
 }
 
 /// An upper bound of the encoded size.
-fn bytes(revisions: &[SettingsRevision]) -> usize {
+pub fn bytes(revisions: &[SettingsRevision]) -> usize {
     let size = |SettingsRevision { header, text }: &SettingsRevision| {
         let certificates: usize = header.certificates.iter().map(|der| der.len()).sum();
         text.len()

@@ -4,6 +4,7 @@ pub mod draft;
 pub mod history;
 pub(crate) mod judging;
 pub mod recipes;
+pub(crate) mod retention;
 mod trigger;
 
 use lineside_station::{STATIONS_MAX, StationConfig};

@@ -16,9 +16,10 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use lineside_certs::AuditLog;
 use lineside_disk::FileWorker;
 use lineside_member_config::{
-    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, Settings,
+    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, Settings, revisions,
 };
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{
@@ -37,6 +38,9 @@ use crate::reload_signal::ReloadSignal;
 
 /// How long a member that was restarted with new settings waits to hear that it is well: its models may load for minutes.
 const TRIAL: Duration = Duration::from_secs(300);
+
+/// Half of what a response may have, and more than any one revision.
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// What is each machine's own: two members with one name or address are a mistake.
 /// A pushed destination would send a member's keys anywhere, and a pushed retention would delete its backups.
@@ -59,6 +63,7 @@ pub struct SettingsRpc {
     /// Locked on the file worker's thread alone, never on the network's.
     store: Arc<Mutex<SettingsStore>>,
     applied: Arc<ArcSwapOption<Applied>>,
+    audit_log: AuditLog,
     files: FileWorker,
     /// Wakes the relay after a step of a push.
     changed: Arc<Notify>,
@@ -69,8 +74,17 @@ pub struct SettingsRpc {
 impl SettingsRpc {
     pub fn new(mut store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
         let applied = Arc::new(ArcSwapOption::from_pointee(store.take_applied()));
+        let audit_log = store.audit_log.clone();
         let store = Arc::new(Mutex::new(store));
-        Self { store, applied, files: FileWorker::default(), changed: Arc::default(), reload, leave }
+        Self {
+            store,
+            applied,
+            audit_log,
+            files: FileWorker::default(),
+            changed: Arc::default(),
+            reload,
+            leave,
+        }
     }
 
     /// Serves one call, if its caller may. `check` finds what keeps valid settings from being used in this cluster.
@@ -126,11 +140,31 @@ impl SettingsRpc {
         }))
     }
 
-    /// Serves `settings.superseded`.
+    /// This member's audit log.
+    pub const fn audit_log(&self) -> &AuditLog {
+        &self.audit_log
+    }
+
+    /// Serves `settings.superseded`: the latest that fit one response, but for the last `skip`.
     pub fn serve_superseded(&self, call: Incoming) -> Served {
+        #[derive(serde::Deserialize)]
+        struct Params {
+            skip: usize,
+        }
+
+        let skip = decode_part::<Params>(&call.params).map_or(0, |params| params.skip);
+        let page = move |store: &mut SettingsStore| {
+            let all = &store.superseded()[..store.superseded().len().saturating_sub(skip)];
+            let mut bytes = 0;
+            let before = all.chunks(1).rposition(|one| {
+                bytes += revisions::bytes(one);
+                PAGE_BYTES_MAX < bytes
+            });
+            Ok(all[before.map_or(0, |at| at + 1)..].to_vec())
+        };
         let own = self.clone();
         Served::Later(Box::pin(async move {
-            match own.with_store(|store| Ok(store.superseded().to_vec())).await {
+            match own.with_store(page).await {
                 Ok(revisions) => {
                     call.reply.answer(
                         &SettingsResult { revisions, ..SettingsResult::default() },

@@ -2,16 +2,18 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf, absolute},
+    sync::Arc,
 };
 
 use lineside_backup::{
-    Attempts, BackupError, Destination, OWN_SETTINGS, RESTORED_DIRECTORY, Scratch, Status, Summary, copy_of,
-    extract,
+    Attempts, BackupError, Destination, OWN_SETTINGS, RESTORED_DIRECTORY, Salvaged, Scratch, Status, Summary,
+    copy_of, salvage,
 };
-use lineside_certs::{AUTHORITY_DIRECTORY, Authority, IDENTITY_DIRECTORY};
+use lineside_certs::{AUTHORITY_DIRECTORY, Authority, Clock, Credentials, IDENTITY_DIRECTORY, Identity};
+use lineside_discovery::remembered_addresses;
 use lineside_disk::{self as disk, SECRET_MODE, text};
 use lineside_gateway::upstream::budget::Budgets;
 use lineside_member_config::{Config, PushedSettings, RESTORED_FILE, restored_settings};
@@ -24,6 +26,8 @@ use lineside_member_serving::records::add_owner;
 use lineside_wire::wall_clock;
 use serde::Serialize;
 
+use super::{Original, revocations::Revocations};
+
 const NOTHING_RESTORED: &str = "nothing was restored";
 
 /// What a data directory may have already: a start without an identity leaves the first three.
@@ -34,6 +38,11 @@ pub struct Restore {
     config: Config,
     summary: Summary,
     status: Status,
+    lost: Vec<String>,
+    damage: Vec<String>,
+    revocations: Revocations,
+    /// `None` if it is replaced although it may run.
+    original: Option<Original>,
     staged: Scratch,
     _lock: DataDirLock,
     created: Created,
@@ -96,12 +105,57 @@ impl Restore {
         };
         let staged = Scratch::new(data_dir.join("run/restore")).map_err(unreadable)?;
         let index = data_dir.join("run/restore-index");
-        let summary = extract(destination, number, staged.path(), &index).map_err(unreadable)?;
+        let Salvaged { summary, lost, damage, .. } =
+            salvage(destination, number, staged.path(), &index).map_err(unreadable)?;
+        let revocations = Revocations::read(destination, &numbers, &summary, &index);
+        let remembered = remembered_addresses(&staged.path().join(STATE_DIRECTORY));
+        let original = Some(Original {
+            node: summary.node,
+            name: summary.name.clone(),
+            addresses: [&number]
+                .into_iter()
+                .chain(numbers.last())
+                .flat_map(|it| destination.addresses(*it))
+                .collect(),
+            others: remembered.into_iter().chain(config.member.seeds.iter().copied()).collect(),
+        });
         // After the restore of an older backup, the newest may be of yet another machine.
         let newest = numbers.iter().rev().find_map(|number| destination.summary(*number).ok());
         let mut status = Status { replaces: newest.map(|newest| newest.node), ..Status::default() };
         status.set(directory, Attempts { succeeded: Some(summary.time), ..Attempts::default() });
-        Ok(Self { config, summary, status, staged, _lock: lock, created })
+        Ok(Self {
+            config,
+            summary,
+            status,
+            lost,
+            damage,
+            revocations,
+            original,
+            staged,
+            _lock: lock,
+            created,
+        })
+    }
+
+    /// What was left out because the backup is damaged.
+    #[must_use]
+    pub fn lost(&self) -> &[String] {
+        &self.lost
+    }
+
+    /// Replaces the original even if it is running.
+    pub fn force(&mut self) {
+        self.original = None;
+    }
+
+    /// Fails if the original responds to the identity that is staged now.
+    fn check_original(&self) -> Result<(), MemberError> {
+        let Some(original) = &self.original else { return Ok(()) };
+        let identity = Identity::load(&self.staged.path().join(IDENTITY_DIRECTORY));
+        let identity = identity.or_fail(FailureKind::Config, "the backup's identity cannot be used", "")?;
+        let credentials =
+            Credentials::new(Arc::new(identity), Clock::kept_in(&self.staged.path().join(STATE_DIRECTORY)));
+        crate::runtime()?.block_on(original.check_gone(&credentials, NOTHING_RESTORED))
     }
 
     /// Checks that a restore may use the data directory.
@@ -132,15 +186,32 @@ impl Restore {
     /// Gives the member a new identity, and puts its files in place. Must not be called inside a runtime.
     ///
     /// # Errors
-    /// There is no new identity, or the disk refuses.
-    pub fn finish(self, options: &ReplaceOptions<'_>) -> Result<Restored, MemberError> {
+    /// The original is running, there is no new identity, or the disk refuses.
+    pub fn finish(mut self, options: &ReplaceOptions<'_>) -> Result<Restored, MemberError> {
         let notes = self.adapt().or_fail(FailureKind::Failed, NOTHING_RESTORED, "check the disk")?;
         // A member may have come and gone before the lock was taken.
         if !is_free(&self.config.data_dir().join(IDENTITY_DIRECTORY)) {
             let why = "the data directory has got an identity meanwhile";
             return Err(MemberError::new(FailureKind::Failed, NOTHING_RESTORED, why, "try again"));
         }
+        // Joining revokes at once. A restored CA changes only the staged files, and its new certificate has not expired.
+        if let (Some(token), Some(original)) = (options.token, &mut self.original) {
+            original
+                .others
+                .extend(token.addresses().iter().filter_map(|it| it.to_socket_addrs().ok()).flatten());
+            self.check_original()?;
+        }
+        let kept = self.revocations.apply(self.staged.path(), options.ca_passphrase);
+        kept.or_fail(FailureKind::Failed, NOTHING_RESTORED, "")?;
         let identity = replace_identity(&self.config, self.staged.path(), &self.summary.name, options)?;
+        if let Some(original) = self.original.as_ref().filter(|_| options.token.is_none()) {
+            self.check_original()?;
+            original.write(self.staged.path()).or_fail(
+                FailureKind::Failed,
+                NOTHING_RESTORED,
+                "check the disk",
+            )?;
+        }
         let installed = self.install();
         self.created.keep();
         let remedy = "check the disk, empty the data directory, and restore again";
@@ -155,6 +226,10 @@ impl Restore {
         let restored = staged.join(RESTORED_DIRECTORY);
         disk::make_private_subdirectory(&restored)?;
         let mut notes = self.adapt_settings(&data_dir)?;
+        notes.extend(self.damage.iter().map(|what| format!("the backup is damaged: {what}")));
+        notes.extend(self.revocations.unreadable.iter().map(|number| {
+            format!("backup {number} is unreadable, so later revocations may be missing: check `lineside keys list`")
+        }));
         self.status.write(staged)?;
         Budgets::count_today_as_used(&staged.join(STATE_DIRECTORY), wall_clock())?;
         if staged.join("records/records.db").exists() {

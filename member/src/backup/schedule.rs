@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use lineside_backup::{Attempts, Status};
+use lineside_backup::{Attempts, INCOMPLETE, Status};
 use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
@@ -106,7 +106,13 @@ impl BackupSchedule {
 
 fn is_due(attempts: &Attempts, interval: Duration, now: u64) -> bool {
     // One from the future was made by a wrong clock, and may be of any age.
-    attempts.failed.is_some() || attempts.succeeded.is_none_or(|at| now.abs_diff(at) >= interval.as_secs())
+    let is_old = |at: u64| now.abs_diff(at) >= interval.as_secs();
+    match &attempts.failed {
+        // Retries would rotate the older backups out within hours.
+        Some((at, why)) if why.starts_with(INCOMPLETE) => is_old(*at),
+        Some(_) => true,
+        None => attempts.succeeded.is_none_or(is_old),
+    }
 }
 
 fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagnostic> {

@@ -224,6 +224,23 @@ impl RunningMember {
         self.background.spawn(Box::pin(schedule.run()));
     }
 
+    /// Ends a restored member if it meets the machine that it is a copy of, before its CA revokes that one.
+    pub(super) fn spare_original(&mut self, original: crate::backup::Original) {
+        let (ca, credentials) = (self.service.ca.clone(), self.service.credentials.clone());
+        ca.keep_held(true);
+        let guard = Box::pin(original.guard(
+            ca,
+            Arc::clone(&self.cluster_state),
+            credentials,
+            self.settings.borrow().data_dir(),
+        ));
+        self.background.spawn(async move {
+            let error = guard.await;
+            tracing::error!(%error, "a restored member has met its original");
+            "the restored member"
+        });
+    }
+
     /// Follows the machine's addresses. `published` is what the commands on this machine were told.
     pub(super) fn follow_addresses(&mut self, own: OwnAddresses, sockets: Sockets, published: AddressFile) {
         let watch = AddressWatch {

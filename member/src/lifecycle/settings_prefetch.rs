@@ -137,7 +137,7 @@ async fn ask(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
 }
 
 /// A caller that is no member yet, and serves nothing.
-struct Guest(ClusterId);
+pub(crate) struct Guest(pub(crate) ClusterId);
 
 impl Presence for Guest {
     fn greeting(&self) -> Greeting {

@@ -59,7 +59,10 @@ use super::{
     settings_prefetch::{Prefetched, prefetch},
     started::Started,
 };
-use crate::config::{Config, Settings};
+use crate::{
+    backup::Original,
+    config::{Config, Settings},
+};
 
 /// Starts a member. Must run on the network's runtime. May wait for another member, to join. `reloads` rings when the
 /// settings are to be read again.
@@ -79,7 +82,14 @@ pub(crate) async fn start(
     let bootstrap = bootstrap::bootstrap(&moved.with_own_name(config), roles, options).await?;
     moved.store(config)?;
     let prefetched = Box::pin(prefetch(settings, roles, &options.config_source, &bootstrap)).await?;
+    let original = Original::read(&config.data_dir());
+    if let Some(original) = &original {
+        Box::pin(original.check_gone(&prefetched.credentials, "this restored member does not start")).await?;
+    }
     let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
+    if let Some(original) = original {
+        running.spare_original(original);
+    }
     started.log(config, was_used);
     if let Some(greet) = &options.on_started {
         let greeting = greet(started);
@@ -156,6 +166,7 @@ fn assemble(
     let sockets = base.bind(&service, own.book())?;
     if let Some(gateway) = &sockets.gateway {
         gateway.services.shared.access_log.set(settings.access_log_sink());
+        gateway.services.shared.audit_log.get_or_init(|| pushed.audit_log().clone());
     }
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
     let bound = address::Sockets::of(config, sockets.mesh.local_addr(), http);

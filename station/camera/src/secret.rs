@@ -6,14 +6,28 @@ use percent_encoding::percent_decode_str;
 use crate::{CameraConfig, error::CameraError};
 
 /// What precedes a secret behind the host: cameras take their password in the query, and some in the path.
-const SECRET_MARKS: [&str; 3] = ["?", "password=", "pwd="];
+const SECRET_MARKS: [&str; 12] = [
+    "password=",
+    "passwd=",
+    "pass=",
+    "pas=",
+    "pwd=",
+    "psw=",
+    "pw=",
+    "token=",
+    "auth=",
+    "secret=",
+    "key=",
+    "signature=",
+];
 
 /// Replaces the login and the query of a URL in a text with `***`, and what follows the query too.
 #[must_use]
 pub fn redact(text: &str) -> String {
     let Some((before, rest)) = text.split_once("://") else { return text.to_owned() };
     let lower = rest.to_ascii_lowercase();
-    let secret = SECRET_MARKS.iter().filter_map(|mark| Some(lower.find(mark)? + mark.len())).min();
+    let secret =
+        SECRET_MARKS.iter().chain(&["?"]).filter_map(|mark| Some(lower.find(mark)? + mark.len())).min();
     // A password that is not encoded may have any character, so all up to the last `@` is hidden.
     let (login, start) = rest.rfind('@').map_or(("", 0), |at| ("***", at));
     match secret.map(|end| rest.get(start..end)) {
@@ -29,15 +43,12 @@ pub fn redact(text: &str) -> String {
 pub fn holds_secret(url: &str) -> bool {
     let lower = url.to_ascii_lowercase();
     let has_login = Url::parse(url).is_ok_and(|url| !url.username().is_empty() || url.password().is_some());
-    has_login
-        || ["password=", "passwd=", "pass=", "pas=", "pwd=", "token="].iter().any(|mark| lower.contains(mark))
+    has_login || SECRET_MARKS.iter().any(|mark| lower.contains(mark))
 }
 
 /// Whether the camera gets anything that it could count as a failed login.
 pub(crate) fn has_credentials(url: &Url, config: &CameraConfig) -> bool {
-    let text = url.as_str().to_ascii_lowercase();
-    let has_mark = SECRET_MARKS[1..].iter().any(|mark| text.contains(mark));
-    config.user.is_some() || !url.username().is_empty() || url.password().is_some() || has_mark
+    config.user.is_some() || holds_secret(url.as_str())
 }
 
 pub(crate) struct Login {
@@ -70,6 +81,13 @@ pub(crate) fn set_login(url: &mut Url, user: &str, password: Option<&str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_counts_as_a_secret_is_also_hidden() {
+        for url in ["rtsp://cam/user=a_passwd=hush", "http://cam/a?auth=hush", "rtsp://cam/a;Token=hush"] {
+            assert!(holds_secret(url) && !redact(url).contains("hush"), "{url}");
+        }
+    }
 
     #[test]
     fn login_and_query_are_hidden() {

@@ -8,7 +8,10 @@ use std::{
 };
 
 use clap::Args;
-use lineside_backup::{Attempts, BackupError, Destination, Order, Sources, StatusFile, Summary};
+use lineside_backup::{
+    Attempts, BackupError, Created, Destination, INCOMPLETE, Options, Order, Retention, Sources, StatusFile,
+    Summary,
+};
 use lineside_certs::{IDENTITY_DIRECTORY, Identity};
 use lineside_wire::wall_clock;
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
@@ -16,10 +19,11 @@ use rustix::process::{Signal, set_parent_process_death_signal, setpriority_proce
 use super::{
     DestinationArgs,
     access::{failure, passphrase, watched},
+    stores,
 };
 use crate::{
     commands::{connect::running_here, models::size},
-    config::{Config, ConfigSource},
+    config::{Config, ConfigSource, Origin},
     exit::{Exit, Failure, OrFail as _, Outcome},
     member, output,
 };
@@ -31,7 +35,7 @@ const SAME_DISK: &str =
 
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// How many backups stay; older ones are deleted [default: backup.keep]
+    /// How many backups stay from now on; older ones are deleted [default: as stored in the directory, else all]
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroU32>,
     /// Copy everything again, also into a directory that has lost its backups
@@ -90,22 +94,52 @@ impl CreateArgs {
                 drop(file.note(&directory, Attempts { succeeded, failed, note: None }));
             }
         };
+        let options = self.options(&config, &source)?;
         let work = move |progress| {
-            let summary = lineside_backup::create(&order, &passphrase, progress);
+            let summary = lineside_backup::create_with(&order, &options, &passphrase, progress);
             summary.map(|summary| (summary, shares_disk(&order)))
         };
         let made = watched(work, &mut note_failure).flatten().inspect_err(&mut note_failure);
-        let (summary, shares_disk) = made.map_err(|error| failure(NO_BACKUP, &error))?;
+        let (created, shares_disk) = made.map_err(|error| failure(NO_BACKUP, &error))?;
+        let Created { summary, damaged, .. } = &created;
         let mut notes = Vec::from_iter(shares_disk.then_some(SAME_DISK));
-        notes.extend(summary.notes.iter().map(String::as_str));
+        notes.extend(summary.notes.iter().filter(|note| !damaged.contains(note)).map(String::as_str));
         let note = notes.first().map(ToString::to_string);
-        let noted = file.note(&directory, Attempts { succeeded: Some(summary.time), failed: None, note });
+        let failed = damaged.first().map(|why| (summary.time, format!("{INCOMPLETE}: {why}")));
+        let succeeded = if failed.is_none() { Some(summary.time) } else { succeeded };
+        let noted = file.note(&directory, Attempts { succeeded, failed, note });
         noted.map_err(|error| failure("the backup was made, but its time cannot be noted", &error))?;
-        args.format.output.write(describe(&summary, &directory), &summary)?;
+        args.format.output.write(describe(&created, &directory), &created)?;
         for note in notes {
             output::note(format_args!("note: {note}"));
         }
-        Ok(Exit::Ok)
+        if damaged.is_empty() {
+            return Ok(Exit::Ok);
+        }
+        let remedy = "the rest is backed up; check this machine's disk, and see docs/operations/backups.md";
+        Err(Failure::new(
+            Exit::Degraded,
+            format!("backup {} is incomplete", summary.number),
+            damaged.join("\n"),
+            remedy,
+        ))
+    }
+
+    fn options(&self, config: &Config, source: &ConfigSource) -> Result<Options, Failure> {
+        let mut options = Options::default();
+        options.retention = match self.keep {
+            None => Retention::Stored,
+            // A default must not shorten what somebody has chosen, as on a machine that replaces another.
+            Some(_) if self.for_member && *source.settings()?.origin("backup.keep") == Origin::Default => {
+                Retention::SetIfMissing
+            }
+            Some(_) => Retention::Set,
+        };
+        options.damaged = stores::damaged_files(&config.data_dir());
+        if let Ok(member) = running_here(config) {
+            options.addresses = [member.reachable, vec![member.members]].concat();
+        }
+        Ok(options)
     }
 
     /// The member knows best, since its flags are not this command's.
@@ -129,11 +163,16 @@ impl CreateArgs {
     }
 }
 
-fn describe(summary: &Summary, directory: &Path) -> String {
+fn describe(Created { summary, keep, deleted, .. }: &Created, directory: &Path) -> String {
     let Summary { number, name, files, bytes, copied_bytes, .. } = summary;
     let (bytes, copied) = (size(*bytes), size(*copied_bytes));
+    let retention = match (keep, Vec::from_iter(deleted.iter().map(u64::to_string)).join(", ")) {
+        (None, _) => "all backups stay: --keep N limits them".to_owned(),
+        (Some(keep), deleted) if deleted.is_empty() => format!("the newest {keep} stay"),
+        (Some(keep), deleted) => format!("the newest {keep} stay: deleted backup {deleted}"),
+    };
     format!(
-        "backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n",
+        "backup {number} of {name} is in {}: {files} files, {bytes}, {copied} copied\n{retention}\n",
         directory.display()
     )
 }
@@ -143,6 +182,6 @@ fn shares_disk(order: &Order) -> bool {
     device(&order.directory) == device(&order.data_dir)
 }
 
-fn unix_time() -> u64 {
+pub(super) fn unix_time() -> u64 {
     wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -40,6 +40,9 @@ pub(crate) struct RestoreArgs {
     /// No other member has survived: let the restored CA sign without meeting one
     #[arg(long, conflicts_with = "join")]
     no_survivors: bool,
+    /// Replace the original machine even if it is running: it is revoked, and its stations stop
+    #[arg(long)]
+    force: bool,
     /// A file with the passphrase of an encrypted CA key [default: certs.passphrase_file, else a prompt]
     #[arg(long, value_name = "FILE")]
     ca_passphrase_file: Option<PathBuf>,
@@ -64,7 +67,11 @@ impl RestoreArgs {
             let destination = destination.map_err(|error| failure(NOTHING_RESTORED, &error))?;
             Ok(Restore::unpack(own, (&destination, directory.as_path()), number, has_token)?)
         };
-        let restore = watched(unpack, |_| {}).map_err(|error| failure(NOTHING_RESTORED, &error))??;
+        let mut restore = watched(unpack, |_| {}).map_err(|error| failure(NOTHING_RESTORED, &error))??;
+        if self.force {
+            restore.force();
+        }
+        let lost = restore.lost().to_vec();
         let ca = PassphraseArgs { passphrase_file: self.ca_passphrase_file };
         let ca_passphrase = (!has_token && restore.is_ca_locked()).then(|| ca.present(&config)).transpose();
         let ca_passphrase = ca_passphrase.map_err(|failure| {
@@ -87,7 +94,12 @@ impl RestoreArgs {
             size(backup.bytes),
             output::pasteable(identity.describe()),
         );
-        self.format.output.write(text, &restored)?;
+        let mut fields = serde_json::json!(restored);
+        fields["lost"] = lost.as_slice().into();
+        self.format.output.write(text, &fields)?;
+        for name in &lost {
+            output::note(format_args!("damaged, and not restored: {}", name.replace(char::is_control, "?")));
+        }
         for note in backup.notes.iter().chain(notes) {
             output::note(format_args!("note: {note}"));
         }
@@ -97,6 +109,7 @@ impl RestoreArgs {
             "to start it: lineside {command}{}, or its service",
             config.data_dir_flag()
         ));
-        Ok(if matches!(identity.revocation, OldIdentity::NotRevoked(_)) { Exit::Degraded } else { Exit::Ok })
+        let is_incomplete = !lost.is_empty() || matches!(identity.revocation, OldIdentity::NotRevoked(_));
+        Ok(if is_incomplete { Exit::Degraded } else { Exit::Ok })
     }
 }

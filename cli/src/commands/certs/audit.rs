@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The parts of the log, oldest first. Each ends at 16 MiB.
-const FILES: [&str; 2] = ["audit.jsonl.1", "audit.jsonl"];
+pub(super) const FILES: [&str; 2] = ["audit.jsonl.1", "audit.jsonl"];
 
 /// `lineside certs audit`.
 #[derive(Debug, Args)]
@@ -38,7 +38,7 @@ impl AuditArgs {
     fn text(self) -> Result<String, Failure> {
         let config = self.settings.load(Vec::new())?.config;
         let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
-        // Beside the authority's, that of the member: which models came by way of it.
+        // Beside the authority's, that of the member: the changes that it accepted.
         let directories = [&directory, &state_directory(&config)];
         let files = directories.iter().flat_map(|directory| FILES.map(|name| directory.join(name)));
         let parts =

@@ -110,6 +110,17 @@ pub(super) fn admitted_elsewhere(config: &Config, issued: &[IssuedRow], now: u64
     rows.collect()
 }
 
+/// Whether a member is known to have had the CA key: by the member list, or by a transfer in the audit log.
+pub(super) fn was_host(ca: &LocalAuthority, node: lineside_wire::NodeId) -> bool {
+    let members =
+        running_here(&ca.config).ok().and_then(|_| members_from_here(&ca.config).ok()).unwrap_or_default();
+    let logs = super::audit::FILES
+        .map(|name| std::fs::read_to_string(ca.directory().join(name)).unwrap_or_default());
+    let is_transfer = |line: &str| line.contains(r#""event":"ca_key_"#) && line.contains(&node.to_string());
+    members.iter().any(|row| row.node == node && row.member.as_ref().is_some_and(|member| member.authority))
+        || logs.iter().flat_map(|log| log.lines()).any(is_transfer)
+}
+
 /// Sends the CA. The dial names the node id, so the handshake fails with anyone else at that address.
 async fn transfer(
     ca: &LocalAuthority,

@@ -119,8 +119,8 @@ pub(crate) fn unusable_authority(what: &str, error: &AuthorityError) -> Failure 
              writable"
         }
         AuthorityError::WrongPassphrase(_) => {
-            "try again; a forgotten passphrase cannot be recovered: use a backup from before it was set, or \
-             another CA host"
+            "try again; spaces at the end of a file's line count. A forgotten passphrase cannot be recovered: use a \
+             backup from before it was set, or another CA host"
         }
         _ => SAYS_ITSELF,
     };

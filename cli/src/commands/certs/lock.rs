@@ -6,7 +6,10 @@ use clap::Args;
 
 use super::local_authority::{AuthorityArgs, LocalAuthority, unusable_authority};
 use crate::{
-    commands::{connect::running_here, passphrase},
+    commands::{
+        connect::{members_from_here, running_here},
+        passphrase,
+    },
     exit::{Exit, Failure, Outcome},
     output::{self, Format},
 };
@@ -45,7 +48,17 @@ impl PassphraseCommandArgs {
                  a\nfile with mode 0600 and set certs.passphrase_file.",
             );
         }
-        if running_here(&ca.config).is_ok() {
+        let own = running_here(&ca.config).ok().map(|member| member.node);
+        let members = own.and_then(|_| members_from_here(&ca.config).ok()).unwrap_or_default();
+        let hosts = members
+            .into_iter()
+            .filter(|row| Some(row.node) != own && row.member.as_ref().is_some_and(|it| it.authority));
+        let hosts = Vec::from_iter(hosts.map(|row| row.name));
+        let others = if hosts.is_empty() { "any other CA host".to_owned() } else { output::first(&hosts) };
+        output::note(format_args!(
+            "Only this machine's copy is encrypted. The key on {others} is unchanged: run this there, too."
+        ));
+        if own.is_some() {
             output::note("The local member keeps the key unlocked until it exits.");
         }
         Ok(Exit::Ok)

@@ -82,6 +82,12 @@ impl RevokeArgs {
         let (head, orders) = match meant {
             Selection::Node(node, name) => {
                 crate::commands::redundancy::warn_of_revocation(&ca.config, node);
+                if super::hosts::was_host(&ca, node) {
+                    output::note(format_args!(
+                        "warning: {name} was a CA host, and the CA key stays on its disk: unless that is destroyed, replace \
+                         the key with `lineside certs rotate-ca start`"
+                    ));
+                }
                 (format!("revoked the node {node} ({name}) permanently"), vec![Revoke::Node(node)])
             }
             Selection::Certificate(serial, name) => {

@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use lineside_certs::roles;
 use lineside_client::{Client, Standing};
-use lineside_wire::{Empty, MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, method};
+use lineside_wire::{MemberRow, RevisionId, SettingsParams, SettingsResult, SettingsRevision, method};
 use serde::Serialize;
 
 use super::push::{Pushed, push, told};
@@ -166,10 +166,7 @@ pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> H
         if let Err(error) = &current {
             output::note(format_args!("warning: the revisions of {} are left out: {error}", row.name));
         }
-        // An earlier release keeps none.
-        let superseded =
-            client.ask_member::<_, SettingsResult>(row.node, roles::SETTINGS_SUPERSEDED, &Empty {}).await;
-        [current, superseded].into_iter().flatten().flat_map(|result| result.revisions)
+        current.into_iter().flat_map(|result| result.revisions).chain(superseded(client, row).await)
     };
     let asked = join_all(rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive)).map(ask)).await;
     let (identity, mut all) = (client.credentials().identity(), History::new());
@@ -178,6 +175,25 @@ pub(in crate::commands) async fn fetch(client: &Client, rows: &[MemberRow]) -> H
             let signer = identity.trust().verify_revision(&revision).ok().map(|signer| signer.name);
             all.insert(revision.header.id, (revision, signer));
         }
+    }
+    all
+}
+
+/// Reads a member's superseded revisions page by page.
+async fn superseded(client: &Client, row: &MemberRow) -> Vec<SettingsRevision> {
+    /// Several times what a member keeps.
+    const PAGES_MAX: usize = 64;
+    let mut all = Vec::new();
+    for _ in 0..PAGES_MAX {
+        let params = BTreeMap::from([("skip", all.len())]);
+        let page =
+            client.ask_member::<_, SettingsResult>(row.node, roles::SETTINGS_SUPERSEDED, &params).await;
+        // Earlier releases keep none, or ignore `skip`.
+        let page = page.unwrap_or_default().revisions;
+        if page.first().is_none_or(|oldest| all.contains(oldest)) {
+            break;
+        }
+        all.extend(page);
     }
     all
 }

@@ -1,6 +1,6 @@
 //! Reads the cluster's records through one gateway, page by page.
 
-use std::{collections::BTreeSet, env, time::SystemTime};
+use std::{collections::BTreeSet, time::SystemTime};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -93,8 +93,7 @@ impl<'a> Source<'a> {
         verdict: Option<Verdict>,
         label: Option<String>,
     ) -> Result<InspectionRecord, Failure> {
-        let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| env::var(name).ok());
-        let by = user.map_or_else(|| "command line".to_owned(), |user| format!("{user} (command line)"));
+        let by = crate::commands::connect::local_user();
         let now = wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });

@@ -94,6 +94,7 @@ pub fn repository_change<'a>(
         let _permit = ctx.enter()?;
         let deadline = ctx.shared().change_deadline(ctx.arrived(), ctx.timeout);
         let params = ChangeParams { model: name, version: None, nodes: Vec::new() };
+        ctx.shared().audit_model(change, model, ctx.caller).await;
         let result = in_time(deadline, ctx.cluster().change(change, params, deadline)).await?;
         match outcome(change, model, &result)? {
             Outcome::Done => Ok(HttpResponse::json(StatusCode::OK, &Done { nodes: &result.nodes })),

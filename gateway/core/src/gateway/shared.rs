@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::Guard;
 use http::HeaderMap;
-use lineside_certs::Clock;
+use lineside_certs::{AuditEvent, AuditLog, Clock};
 use lineside_wire::ModelName;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::{
         capacity::Capacity,
         limit::{Allowances, Cost, NameHasher, RateLimited, RateLimits},
     },
-    cluster::{Check, Cluster, timeouts::Timeouts},
+    cluster::{Change, Check, Cluster, timeouts::Timeouts},
     config::{GatewayConfig, LiveConfig},
     dispatch::conversation::Conversations,
     flight::attempts::NodeNames,
@@ -67,6 +67,8 @@ pub struct Shared {
     /// The last requests, which the web UI shows.
     pub recent: Recent,
     pub access_log: AccessLog,
+    /// Set by the member that this gateway is part of.
+    pub audit_log: std::sync::OnceLock<AuditLog>,
     pub names: Arc<NodeNames>,
     /// Whoever keeps or watches predictions.
     pub observers: Observers,
@@ -101,6 +103,7 @@ impl Shared {
             turns: Turns::default(),
             recent: Recent::default(),
             access_log: AccessLog::default(),
+            audit_log: std::sync::OnceLock::new(),
             names: Arc::default(),
             observers: Observers::default(),
             virtual_ip: VirtualIp::default(),
@@ -190,6 +193,22 @@ impl Shared {
         let mut checks = vec![Check::new("not-draining", self.stays())];
         checks.extend(cluster.checks());
         checks
+    }
+
+    /// Notes a caller's change in the member's audit log.
+    pub async fn audit(&self, event: AuditEvent, name: &str, by: &Caller, how: &str) {
+        if let Some(log) = self.audit_log.get() {
+            Box::pin(log.note(event, name, &by.to_string(), how)).await;
+        }
+    }
+
+    /// The same for a request to load or unload a model.
+    pub async fn audit_model(&self, change: Change, model: &str, by: &Caller) {
+        let how = match change {
+            Change::Load => "load",
+            Change::Unload => "unload",
+        };
+        self.audit(AuditEvent::ModelRequested, model, by, how).await;
     }
 
     /// The checks that decide whether this machine may hold the virtual IP. `stations` is that of the stations behind it.

@@ -137,6 +137,8 @@ impl Drop for QueueSlot {
 struct CaState {
     is_open: AtomicBool,
     is_held: AtomicBool,
+    /// Set while the machine that a restored CA would revoke may still run.
+    stays_held: AtomicBool,
     /// Why the CA cannot be used: told once in the log, and to others for as long as it is so.
     problem: ArcSwapOption<String>,
     /// Why it cannot follow the cluster's trust list.
@@ -222,7 +224,7 @@ impl CaHandle {
     }
 
     /// Whether the CA was restored, and has not resumed yet.
-    pub(crate) fn is_held(&self) -> bool {
+    pub fn is_held(&self) -> bool {
         self.state.is_held.load(Ordering::SeqCst)
     }
 
@@ -234,7 +236,14 @@ impl CaHandle {
 
     /// Ends the hold of a restored CA. Lost when the queue is full: it is told again.
     pub(crate) fn resume(&self, newest: SignedTrust) {
-        let _full = self.jobs.try_send(Job::Resume { newest: Box::new(newest) });
+        if !self.state.stays_held.load(Ordering::SeqCst) {
+            let _full = self.jobs.try_send(Job::Resume { newest: Box::new(newest) });
+        }
+    }
+
+    /// Keeps a restored CA from resuming by itself, or lets it.
+    pub fn keep_held(&self, stays_held: bool) {
+        self.state.stays_held.store(stays_held, Ordering::SeqCst);
     }
 
     /// Serves with the CA that `work` stores and opens. Responds whether that is open, and with its problem.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use lineside_balancer::Roster;
+use lineside_certs::{AuditEvent, AuditLog};
 use lineside_distribution::{
     DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Machine, Manifest, Own,
     Plan, Store, StoredCopy, Wanted, plan, release_warnings,
@@ -484,6 +485,10 @@ impl Catalog {
             copies.push(told);
         }
         copies
+    }
+
+    pub(super) fn note_change(&self, model: &ModelName, by: &str, how: &str) {
+        AuditLog::new(self.log.clone()).note_blocking(AuditEvent::ModelChanged, model.as_str(), by, how);
     }
 
     /// Writes down who brought a version into the cluster. `by` is who called, `of` for whom, where that is another one.

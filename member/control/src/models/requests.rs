@@ -120,6 +120,7 @@ impl Catalog {
                 for version in removed.iter().flat_map(|result| &result.versions) {
                     let what = if params.restore { "restored" } else { "removed from the cluster" };
                     tracing::info!(model = %params.name, %version, by, "{what}");
+                    self.note_change(&params.name, &by, &format!("version {version} {what}"));
                 }
                 Reply::Remove(answer, removed)
             }
@@ -137,6 +138,7 @@ impl Catalog {
                     );
                 if let Ok(RollbackResult { version, .. }) = &outcome {
                     tracing::info!(model = %params.name, %version, by, "rolled back");
+                    self.note_change(&params.name, &by, &format!("rolled back to version {version}"));
                 }
                 Reply::Rollback(answer, outcome)
             }

@@ -5,12 +5,16 @@
 
 use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration};
 
-use lineside_certs::{Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest};
+use lineside_certs::{
+    AuditEvent, AuditLog, Credentials, Identity, InvalidRevision, Subject, Trust, revisions_digest,
+};
 use lineside_disk as disk;
 use lineside_member_config::{
     ChangedKeys, Config, ConfigSource, Origin, PushedSettings, Settings,
+    history::stamp,
     merge::entries,
     revisions::{REVISIONS_MAX, RevisionLog, requires_keys},
+    trim_superseded,
 };
 use lineside_wire::{
     Diagnostic, MemberState, RevisionId, Role, SettingsParams, SettingsResult, SettingsRevision,
@@ -23,20 +27,16 @@ use super::{
     applied::{Applied, PushedKeys},
     compare, diagnostics,
 };
-use crate::authority::ca_key;
+use crate::{authority::ca_key, data_dir::state_directory};
 
 /// The record, below the data directory.
 const RECORD_FILE: &str = "settings.revisions.json";
 
 /// Longest record, in bytes: JSON takes up to six for one byte of a log.
-const RECORD_BYTES_MAX: u64 = 16 << 20;
+const RECORD_BYTES_MAX: u64 = 64 << 20;
 
 /// How long a push keeps other pushes out after its last call. The command renews it every five seconds.
 const LEASE: Duration = Duration::from_secs(30);
-
-/// Most superseded revisions that are kept for `config history` and `config undo`, and their most bytes of text.
-const SUPERSEDED_MAX: usize = 128;
-const SUPERSEDED_BYTES_MAX: usize = 640 << 10;
 
 const ROLLED_BACK: &str = "it has rolled the new settings back: it could not start with them, or its health was not confirmed in time; \
  its log says why";
@@ -60,12 +60,11 @@ struct Record {
 
 impl Record {
     fn insert(&mut self, revisions: Vec<SettingsRevision>) {
-        let before = self.log.revisions().to_vec();
+        let (before, known) = (self.log.revisions().to_vec(), self.superseded.len());
         self.log.insert(revisions);
         self.superseded.extend(before.into_iter().filter(|old| self.log.get(old.header.id).is_none()));
-        let bytes = |all: &[SettingsRevision]| all.iter().map(|revision| revision.text.len()).sum::<usize>();
-        while SUPERSEDED_MAX < self.superseded.len() || SUPERSEDED_BYTES_MAX < bytes(&self.superseded) {
-            self.superseded.remove(0);
+        if known < self.superseded.len() {
+            trim_superseded(&mut self.superseded);
         }
     }
 }
@@ -119,6 +118,7 @@ pub struct SettingsStore {
     labels: BTreeMap<String, String>,
     has_gateway: bool,
     credentials: Credentials,
+    pub(super) audit_log: AuditLog,
     record: Record,
     /// The record as it is on disk.
     saved: Record,
@@ -158,6 +158,7 @@ impl SettingsStore {
             labels: started.config.member.labels_by_name(),
             has_gateway,
             credentials,
+            audit_log: AuditLog::new(state_directory(&started.config)),
             saved: record.clone(),
             record,
             published: None,
@@ -370,7 +371,16 @@ impl SettingsStore {
         let text = self.pushed.with(push)?;
         let result = self.compare(&text);
         if result.mistakes.is_empty() {
+            let is_signed = revision.is_some();
             self.begin(revision.map(Cause::Push), &text)?;
+            // Nothing remembers it until it is kept.
+            if !is_signed {
+                self.audit(&SettingsRevision::unsigned(
+                    RevisionId { counter: 0, id: 0 },
+                    None,
+                    push.to_owned(),
+                ));
+            }
         }
         Ok(result)
     }
@@ -538,6 +548,9 @@ impl SettingsStore {
             Cause::Relay { revisions, .. } => revisions,
             Cause::Push(revision) => {
                 let id = revision.header.id;
+                if is_kept {
+                    self.audit(&revision);
+                }
                 // A copy that was relayed in the meantime may be a later edition.
                 if is_kept && self.record.log.get(id).is_none() {
                     self.record.insert(vec![revision]);
@@ -553,6 +566,17 @@ impl SettingsStore {
             }
         }
         self.save()
+    }
+
+    /// Without the values, which may be secrets.
+    fn audit(&self, revision: &SettingsRevision) {
+        let keys = Vec::from_iter(entries(&revision.text).into_keys()).join(", ");
+        let how = match self.credentials.identity().trust().verify_revision(revision) {
+            Ok(signer) => format!("revision {}, signed by {}", revision.header.id, signer.name),
+            Err(_) => "unsigned, for this member only".to_owned(),
+        };
+        let by = stamp(revision).map_or("an administrator", |(_, author)| author);
+        self.audit_log.note_blocking(AuditEvent::SettingsChanged, &keys, by, &how);
     }
 
     fn compare(&self, text: &str) -> SettingsResult {

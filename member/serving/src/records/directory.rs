@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use lineside_certs::roles;
+use lineside_certs::{AuditEvent, roles};
 use lineside_gateway::{
     records::{Counted, RecordBackend, RecordsClient, Request, SearchResult, unknown_record},
     worker_pool,
 };
 use lineside_member_control::cluster::state::ClusterState;
 use lineside_mesh::{Destination, Incoming, Mesh, Served};
-use lineside_records::{RecordId, RecordPage, Series, Store, StoreError};
+use lineside_records::{Correction, RecordId, RecordPage, Series, Store, StoreError};
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, decode_part};
 use prometheus_client::registry::Registry;
 use serde::Serialize;
@@ -45,7 +45,9 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let outcome = match decode_part(&call.params) {
-            Ok(request) if call.method == roles::RECORDS_QUERY => directory.call(request, deadline).await,
+            Ok(request) if call.method == roles::RECORDS_QUERY => {
+                directory.query(request, &crate::rpc::service::author(&call), deadline).await
+            }
             Ok(request) => directory.ask_here(&request, deadline).await,
             Err(fault) => Err(fault),
         };
@@ -71,9 +73,26 @@ impl Directory {
         Arc::new(Self { recorder, own, cluster_state, mesh, keepers })
     }
 
+    /// Serves a command. A gateway notes its own callers' corrections.
+    async fn query(&self, request: Request, by: &str, deadline: Instant) -> Result<Bytes, Fault> {
+        let response = self.call(request.clone(), deadline).await?;
+        if let Request::Correct(id, correction) = request {
+            let how = Correction::describe(correction.as_ref());
+            self.recorder.audit_log.note(AuditEvent::VerdictCorrected, &id.to_string(), by, &how).await;
+        }
+        Ok(response)
+    }
+
     async fn ask_here(&self, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
         let store = self.recorder.store().map_err(|why| Fault::new(FaultCode::Unreachable, why))?;
-        let read = read(store, request.clone(), self.recorder.is_recording());
+        let mut request = request.clone();
+        // An id from before a restore names the machine that this one replaces.
+        if let Request::Get(id) | Request::Image(id) | Request::Correct(id, _) = &mut request
+            && self.recorder.owners().iter().any(|owner| owner.to_string() == id.member())
+        {
+            *id = id.with_member(self.own.to_string());
+        }
+        let read = read(store, request, self.recorder.is_recording());
         let late = |_| Fault::new(FaultCode::Unreachable, "its disk did not respond in time");
         timeout_at(deadline, read).await.map_err(late)?.map_err(fault)
     }
@@ -92,7 +111,12 @@ impl Directory {
     /// Asks the member that keeps a record.
     async fn ask_owner(&self, id: &RecordId, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
         let roster = self.cluster_state.roster();
-        let row = roster.rows().iter().find(|row| row.node.to_string() == id.member()).ok_or_else(|| {
+        let named = roster.rows().iter().find(|row| row.node.to_string() == id.member());
+        let row = match named {
+            Some(row) if is_present(row) => Some(row),
+            _ => Box::pin(self.find_replacement(id, roster.rows(), deadline)).await.or(named),
+        };
+        let row = row.ok_or_else(|| {
             Fault::new(FaultCode::MethodNotFound, "the member that keeps this record is not in the cluster")
         })?;
         self.ask(row, request, deadline).await.map_err(|mut fault| {
@@ -102,6 +126,19 @@ impl Directory {
             }
             fault
         })
+    }
+
+    /// Finds the member that has restored a record.
+    async fn find_replacement<'a>(
+        &self,
+        id: &RecordId,
+        rows: &'a [MemberRow],
+        deadline: Instant,
+    ) -> Option<&'a MemberRow> {
+        let (request, deadline) = (Request::Get(id.clone()), deadline.min(Instant::now() + SEARCH_TIMEOUT));
+        let rows = Vec::from_iter(rows.iter().filter(|row| is_present(row) && may_keep_records(row)));
+        let results = join_all(rows.iter().map(|row| self.ask(row, &request, deadline))).await;
+        Some(rows[results.iter().position(Result::is_ok)?])
     }
 
     /// Asks every member that may keep records, also those that are away, and `merge`s their responses.

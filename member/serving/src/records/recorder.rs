@@ -10,12 +10,13 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use lineside_certs::AuditLog;
 use lineside_diagnosis::subject;
 use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_gateway::observe::{Prediction, PredictionObserver};
 use lineside_member_config::Config;
-use lineside_member_control::cluster::local_member::LocalMember;
+use lineside_member_control::{cluster::local_member::LocalMember, data_dir::state_directory};
 use lineside_records::{Member, NewRecord, Settings, Store};
 use lineside_station::{Inspection, StationConfig};
 use lineside_wire::{Diagnostic, NodeId, Severity, wall_clock};
@@ -34,6 +35,7 @@ pub struct Recorder {
     directory: PathBuf,
     member: Member,
     node: NodeId,
+    pub(super) audit_log: AuditLog,
     /// The ids under which the store was kept, once it is open.
     owners: OnceLock<Vec<NodeId>>,
     config: watch::Receiver<Arc<Config>>,
@@ -55,7 +57,9 @@ impl Recorder {
     pub fn new(local: &LocalMember, config: watch::Receiver<Arc<Config>>) -> Arc<Self> {
         let state = local.state();
         let directory = config.borrow().data_dir().join(DIRECTORY);
+        let audit_log = AuditLog::new(state_directory(&config.borrow()));
         let recorder = Self {
+            audit_log,
             has_earlier_records: Store::exists(&directory),
             directory,
             member: Member { id: state.node.to_string(), name: state.name.clone() },

@@ -367,6 +367,24 @@ impl MemberService {
     /// What is asked of each node by itself.
     fn by_own_node(&self, call: Incoming) -> Served {
         match &self.node {
+            Some(node) if matches!(call.method.as_str(), method::MODELS_LOAD | method::MODELS_UNLOAD) => {
+                let (node, log) = (Arc::clone(node), self.settings.audit_log().clone());
+                Served::Later(Box::pin(async move {
+                    if let Ok(lineside_wire::ChangeParams { model, .. }) = decode_part(&call.params) {
+                        let how = call.method.as_str().trim_start_matches("models.");
+                        log.note(
+                            lineside_certs::AuditEvent::ModelRequested,
+                            model.as_str(),
+                            &author(&call),
+                            how,
+                        )
+                        .await;
+                    }
+                    if let Served::Later(rest) = node.serve(call) {
+                        rest.await;
+                    }
+                }))
+            }
             Some(node) => node.serve(call),
             None if call.method == method::MODELS_STATISTICS => answer(call, &StatisticsResult::default()),
             None => refuse(call, &Fault::new(FaultCode::ModelNotFound, "this member runs no models")),
@@ -408,6 +426,11 @@ fn is_work(call: &Incoming) -> bool {
 
 fn changes_model(call: &Incoming) -> bool {
     matches!(call.method.as_str(), method::MODELS_OFFER | method::MODELS_ROLLBACK | method::MODELS_REMOVE)
+}
+
+/// The caller, as the audit log names it.
+pub(crate) fn author(call: &Incoming) -> String {
+    format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node)
 }
 
 fn starting() -> Fault {

@@ -6,10 +6,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicUsize},
 };
 
+use lineside_certs::AuditLog;
 use lineside_disk::FileWorker;
 use lineside_gateway::{GatewayRpc, VirtualIp, commissioning::OfRecipe};
 use lineside_member_config::Config;
-use lineside_member_control::cluster::{local_member::LocalMember, state::ClusterState};
+use lineside_member_control::{
+    cluster::{local_member::LocalMember, state::ClusterState},
+    data_dir::state_directory,
+};
 use lineside_mesh::{Destination, Mesh};
 use lineside_node::NodeService;
 use lineside_station::{StationHandle, Status};
@@ -31,6 +35,7 @@ pub struct Directory {
     pub cluster_state: Arc<ClusterState>,
     pub(super) settings: watch::Receiver<Arc<Config>>,
     pub mesh: Mesh,
+    pub audit_log: AuditLog,
     pub(super) cameras: Cameras,
     pub(super) node: Option<Arc<NodeService>>,
     /// The stations here that have a standby, by name.
@@ -79,7 +84,9 @@ impl Directory {
         mesh: Mesh,
         node: Option<Arc<NodeService>>,
     ) -> Arc<Self> {
+        let audit_log = AuditLog::new(state_directory(&settings.borrow()));
         Arc::new(Self {
+            audit_log,
             local,
             cluster_state,
             settings,

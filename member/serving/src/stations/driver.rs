@@ -70,6 +70,7 @@ impl Driver {
         let save = async {
             while closing.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
                 self.directory.save_pairs(false).await;
+                self.directory.audit_takeovers().await;
             }
             // The stop has the last write.
             std::future::pending::<()>().await;

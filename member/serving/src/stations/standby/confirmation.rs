@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use lineside_diagnosis::redundancy::NO_WAY_TO_STANDBY;
 use lineside_gateway::stations::{StationBackend as _, StationList};
 use lineside_member_control::pushed_settings::PushedKeys;
-use lineside_wire::{ContentHash, Fault, FaultCode, ModelName, ModelVersion};
+use lineside_wire::{ContentHash, Executed, Fault, FaultCode, ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -123,7 +123,7 @@ impl PairChange<'_> {
             let text = format!(
                 "the change is stored, but not confirmed: {why}. It takes effect when that member gets it"
             );
-            Fault::new(FaultCode::InvalidRequest, text)
+            Fault { executed: Executed::Yes, ..Fault::new(FaultCode::InvalidRequest, text) }
         })
     }
 

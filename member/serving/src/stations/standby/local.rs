@@ -5,7 +5,7 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use lineside_disk as disk;
-use lineside_gateway::stations::{StationBackend as _, StationList, SwitchParams};
+use lineside_gateway::stations::{StationList, SwitchParams};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -74,9 +74,11 @@ impl Directory {
                 continue;
             };
             let body: Result<Value, String> = match body {
-                Some(params) => {
-                    self.switch(params, &|_| true).await.map(|it| json!(it)).map_err(|it| it.message)
-                }
+                Some(params) => self
+                    .switch_for("a local user with access to the data directory", params)
+                    .await
+                    .map(|it| json!(it))
+                    .map_err(|it| it.message),
                 None => Ok(json!(StationList { stations: self.rows_here(), unreachable: Vec::new() })),
             };
             let respond = move || write(&response, &Message { id, body }).map_err(|error| error.to_string());

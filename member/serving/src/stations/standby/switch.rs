@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join;
+use lineside_certs::AuditEvent;
 use lineside_gateway::stations::{ActiveMember, StationBackend as _, SwitchParams};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{Fault, FaultCode, PayloadBuilder, decode_part};
@@ -24,7 +25,8 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Answers `stations.switch` over QUIC, where only members and administrators may call it.
 pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
-        match async { directory.switch(decode_part(&call.params)?, &|_| true).await }.await {
+        let by = crate::rpc::service::author(&call);
+        match async { directory.switch_for(&by, decode_part(&call.params)?).await }.await {
             Ok(active) => call.reply.answer(&active, None, PayloadBuilder::new()),
             Err(fault) => call.reply.fail(&fault, None),
         }
@@ -32,6 +34,26 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
 }
 
 impl Directory {
+    /// Switches a station, and notes who asked. A gateway does that for its own callers.
+    pub(super) async fn switch_for(&self, by: &str, params: SwitchParams) -> Result<ActiveMember, Fault> {
+        let active = self.switch(params.clone(), &|_| true).await?;
+        self.audit_log
+            .note(AuditEvent::StationSwitched, &active.station, by, &params.describe(&active))
+            .await;
+        Ok(active)
+    }
+
+    /// Notes this member's takeovers, with their causes.
+    pub(crate) async fn audit_takeovers(&self) {
+        let take =
+            |(name, pair): (&String, &mut Pair)| Some((name.clone(), pair.takeover.last_takeover.take()?));
+        let takeovers = Vec::from_iter(self.pairs().iter_mut().filter_map(take));
+        for (station, switch) in takeovers {
+            let how = format!("took over, since {}", switch.cause);
+            self.audit_log.note(AuditEvent::StationSwitched, &station, &switch.to, &how).await;
+        }
+    }
+
     /// Has this member's stations hand over to their standbys, and waits for that. Those behind the virtual IP
     /// go on until the gateway releases it.
     pub async fn hand_over(&self) {

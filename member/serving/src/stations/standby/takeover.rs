@@ -95,6 +95,8 @@ pub(super) struct Takeover {
     unexplained: Option<(Instant, u64)>,
     /// The takeovers by this member.
     pub(super) takeovers: u64,
+    /// The latest one, until the audit log has it.
+    pub(super) last_takeover: Option<Switch>,
     /// The revision that this member has run last, and since when.
     last_run: Revision,
     changed: Instant,
@@ -128,6 +130,7 @@ impl Takeover {
             confirm_until: None,
             unexplained: None,
             takeovers: 0,
+            last_takeover: None,
             last_run: stored.own,
             changed: now,
             lease: None,
@@ -456,7 +459,8 @@ impl Takeover {
     fn record(&mut self, time_ms: u64, cause: String) {
         let [to, from] = self.names.clone();
         self.takeovers += 1;
-        self.keep_switches(vec![Switch { time_ms, from, to, cause }]);
+        let switch = self.last_takeover.insert(Switch { time_ms, from, to, cause }).clone();
+        self.keep_switches(vec![switch]);
     }
 
     fn keep_switches(&mut self, more: Vec<Switch>) {

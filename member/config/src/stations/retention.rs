@@ -1,0 +1,86 @@
+//! Decides which superseded revisions stay, for `config undo` and for the history of each station. Pure.
+
+use std::collections::BTreeMap;
+
+use lineside_wire::SettingsRevision;
+
+use crate::{REPLACES_ALL, merge::entries, revisions::bytes};
+
+/// Most revisions that stay whatever they set, and their most bytes of text.
+const RECENT_MAX: usize = 128;
+const RECENT_BYTES_MAX: usize = 640 << 10;
+
+/// Most changes of one station that stay beyond those.
+const CHANGES_MAX: usize = 256;
+
+/// Most bytes for all stations. Beyond it, those with the longest histories lose their oldest changes first.
+const CHANGES_BYTES_MAX: usize = 8 << 20;
+
+/// Drops what is not kept. `superseded` is in the order in which the revisions went out of effect.
+pub fn trim_superseded(superseded: &mut Vec<SettingsRevision>) {
+    let mut text_bytes = 0;
+    let recent = superseded.iter().rev().take(RECENT_MAX).take_while(|revision| {
+        text_bytes += revision.text.len();
+        text_bytes <= RECENT_BYTES_MAX
+    });
+    let older = superseded.len() - recent.count();
+    if older == 0 {
+        return;
+    }
+    let mut stays = Vec::from_iter((0..superseded.len()).map(|at| older <= at));
+    let (histories, mut total) = (changes(superseded), 0);
+    // The newest change of each station, then the one before, and so on.
+    for at in (0..CHANGES_MAX)
+        .flat_map(|age| histories.iter().filter_map(move |all| all.iter().nth_back(age).copied()))
+    {
+        if !stays[at] {
+            total += bytes(&superseded[at..=at]);
+            stays[at] = total <= CHANGES_BYTES_MAX;
+        }
+    }
+    let mut stays = stays.into_iter();
+    superseded.retain(|_| stays.next() == Some(true));
+}
+
+/// For each station, the indexes of the revisions that changed its table, oldest first.
+fn changes(revisions: &[SettingsRevision]) -> Vec<Vec<usize>> {
+    let mut order = Vec::from_iter(0..revisions.len());
+    order.sort_by_key(|at| revisions[*at].header.id);
+    let mut stations = BTreeMap::<String, (Option<toml::Value>, Vec<usize>)>::new();
+    for at in order {
+        let mut tables = entries(&revisions[at].text);
+        let removes_others = revisions[at].text.starts_with(REPLACES_ALL) || tables.contains_key("stations");
+        for key in tables.keys().filter(|key| key.starts_with("stations.")) {
+            stations.entry(key.clone()).or_default();
+        }
+        for (key, (last, changes)) in &mut stations {
+            let table = tables.remove(key);
+            // A file for the whole plant repeats the tables that it does not change.
+            if (table.is_some() || removes_others) && table != *last {
+                *last = table;
+                changes.push(at);
+            }
+        }
+    }
+    stations.into_values().map(|(_, changes)| changes).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::RevisionId;
+
+    use super::*;
+
+    #[test]
+    fn changes_of_one_station_push_out_only_its_own() {
+        let table =
+            |name: &str, deadline: u64| format!("[[stations]]\nname = '{name}'\ndeadline = '{deadline}ms'\n");
+        let push = |counter: u64| {
+            let text = table("brakes", counter.min(2)) + &table("caps", counter);
+            SettingsRevision::unsigned(RevisionId { counter, id: 0 }, None, text)
+        };
+        let mut all = Vec::from_iter((1..=400).map(push));
+        trim_superseded(&mut all);
+        assert!(all.iter().map(|it| it.header.id.counter).eq((1..=2).chain(145..=400)));
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds out whether the machine that a backup is of still runs. A restored copy would revoke it, and run its stations.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use lineside_certs::{Credentials, Refusal};
+use lineside_disk::{self as disk, FileWorker};
+use lineside_member_control::{
+    authority::ca_worker::CaHandle,
+    cluster::state::ClusterState,
+    error::{FailureKind, MemberError},
+};
+use lineside_mesh::{Destination, DialError, Mesh, MeshConfig, Outbound, Refuser};
+use lineside_wire::{Empty, MembersResult, NodeId, Standing, decode_part, method};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::lifecycle::settings_prefetch::Guest;
+
+/// In the data directory, from a restore until the original is revoked.
+const FILE: &str = "state/original.json";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Silence after which the original counts as unreachable.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Original {
+    pub(super) node: NodeId,
+    pub(super) name: String,
+    /// Where it listened.
+    pub(super) addresses: BTreeSet<SocketAddr>,
+    /// Members that may know where it is now.
+    pub(super) others: BTreeSet<SocketAddr>,
+}
+
+impl Original {
+    pub(crate) fn read(data_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&disk::read(&data_dir.join(FILE), FILE_BYTES_MAX).ok()??).ok()
+    }
+
+    pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
+        disk::write_whole(&data_dir.join(FILE), &serde_json::to_vec(self)?, disk::SECRET_MODE)
+    }
+
+    /// Fails with `what` if it responds, or an earlier replacement with its name does.
+    pub(crate) async fn check_gone(&self, credentials: &Credentials, what: &str) -> Result<(), MemberError> {
+        let identity = credentials.identity();
+        let guest = Arc::new(Guest(identity.cluster()));
+        // Without a network, it is unreachable.
+        let Ok(mesh) = Mesh::bind(MeshConfig::dialling(), credentials.clone(), guest.clone(), guest) else {
+            return Ok(());
+        };
+        let found = timeout(TIMEOUT, Box::pin(self.find(&mesh, identity.node()))).await;
+        let _closed = timeout(POLL_INTERVAL, mesh.shutdown()).await;
+        let Ok(Some(address)) = found else { return Ok(()) };
+        Err(MemberError::new(
+            FailureKind::Config,
+            what,
+            format!("the original {} is running at {address}, and its copy would stop it", self.name),
+            "to rehearse, use `lineside backup drill`; to replace it, switch it off first, or restore with --force",
+        ))
+    }
+
+    async fn find(&self, mesh: &Mesh, own: NodeId) -> Option<SocketAddr> {
+        let mut asked = &self.addresses | &self.others;
+        let mut calls: FuturesUnordered<_> =
+            Vec::from_iter(asked.clone()).into_iter().map(|it| self.ask(mesh, own, it)).collect();
+        loop {
+            match calls.next().await? {
+                Sighting::At(address) => return Some(address),
+                // Gossip lists a machine for some seconds after its end, so only its own response counts.
+                Sighting::Listed(all) => calls
+                    .extend(all.into_iter().filter(|it| asked.insert(*it)).map(|it| self.ask(mesh, own, it))),
+            }
+        }
+    }
+
+    async fn ask(&self, mesh: &Mesh, own: NodeId, address: SocketAddr) -> Sighting {
+        let is_it = |node: NodeId, name: &str| node == self.node || node != own && name == self.name;
+        let met = match mesh.greet(address, None).await {
+            Ok(met) => met,
+            // A copy without survivors has revoked it already, and the certificate in an old backup has expired.
+            Err(
+                DialError::Refused { refusal: Refusal::Revoked, .. }
+                | DialError::Refused { by: Refuser::Peer, refusal: Refusal::Expired, .. },
+            ) if self.addresses.contains(&address) => return Sighting::At(address),
+            Err(_) => return Sighting::Listed(Vec::new()),
+        };
+        if met.greeting.member.is_some_and(|member| is_it(met.identity.node, &member.name)) {
+            return Sighting::At(address);
+        }
+        let to = Destination { node: met.identity.node, address };
+        let reply = mesh.call(to, Outbound::new(method::CLUSTER_MEMBERS, Empty {})).await.ok();
+        let rows = reply
+            .and_then(|reply| decode_part::<MembersResult>(&reply.result).ok())
+            .into_iter()
+            .flat_map(|it| it.members);
+        Sighting::Listed(rows.filter(|row| is_it(row.node, &row.name)).map(|row| row.address).collect())
+    }
+
+    /// Looks again when a copy whose CA is held meets its first survivor: it may have started without a cable. Returns only
+    /// if the original runs.
+    pub(crate) async fn guard(
+        mut self,
+        ca: CaHandle,
+        cluster: Arc<ClusterState>,
+        credentials: Credentials,
+        data_dir: PathBuf,
+    ) -> MemberError {
+        let own = credentials.identity().node();
+        while ca.is_held() {
+            let roster = cluster.roster();
+            let alive = roster
+                .rows()
+                .iter()
+                .filter(|row| row.node != own && row.state.parse() == Ok(Standing::Alive));
+            self.others = alive.map(|row| row.address).collect();
+            if !self.others.is_empty() {
+                match self.check_gone(&credentials, "this restored member stops").await {
+                    Ok(()) => break,
+                    Err(error) => return error,
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        ca.keep_held(false);
+        // If it stays, the next start only looks again.
+        drop(FileWorker::default().run(move || Ok(fs::remove_file(data_dir.join(FILE)))).await);
+        std::future::pending().await
+    }
+}
+
+/// What the member at one address knows of the original.
+enum Sighting {
+    At(SocketAddr),
+    Listed(Vec<SocketAddr>),
+}
