@@ -1,5 +1,7 @@
 //! The roles of API keys and logins.
 
+use std::collections::BTreeSet;
+
 use lineside_wire::{gateway_method, method};
 
 use crate::API_KEY_PUSH;
@@ -16,9 +18,18 @@ pub enum AccessRole {
     Operator,
     /// An operator who also adds and changes stations.
     Engineer,
+    /// A panel at the line: it sees stations and parts, and neither changes nor runs anything.
+    Viewer,
 }
 
 impl AccessRole {
+    /// The role that has exactly these methods.
+    #[must_use]
+    pub fn of(methods: &[String]) -> Option<Self> {
+        let mut all = [Self::Client, Self::Viewer, Self::Operator, Self::Engineer].into_iter();
+        all.find(|role| BTreeSet::from_iter(&role.methods()) == BTreeSet::from_iter(methods))
+    }
+
     /// The role's name on the command line and on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -26,6 +37,7 @@ impl AccessRole {
             Self::Client => "client",
             Self::Operator => "operator",
             Self::Engineer => "engineer",
+            Self::Viewer => "viewer",
         }
     }
 
@@ -34,6 +46,13 @@ impl AccessRole {
     pub fn methods(self) -> Vec<String> {
         let methods: &[&str] = match self {
             Self::Client => &[method::INFER, method::MODELS_LIST, method::MODELS_GET],
+            Self::Viewer => &[
+                method::MODELS_LIST,
+                method::MODELS_GET,
+                method::MODELS_STATISTICS,
+                "cluster.*",
+                gateway_method::RECORDS,
+            ],
             Self::Operator | Self::Engineer => &[
                 method::INFER,
                 "models.*",

@@ -42,7 +42,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &[u8]); 64] = files![
+const FILES: [(&str, &str, &[u8]); 66] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -85,6 +85,8 @@ const FILES: [(&str, &str, &[u8]); 64] = files![
     "records.js": SCRIPT,
     "figure.js": SCRIPT,
     "resource.js": SCRIPT,
+    "retry.js": SCRIPT,
+    "run-screen.js": SCRIPT,
     "widgets.js": SCRIPT,
     "login.js": SCRIPT,
     "keys.js": SCRIPT,

@@ -6,7 +6,7 @@
 /** What a station's problems say, with the causes before their consequences. @type {[string, RegExp][]} */
 const KINDS = [
   ["machine", /^its member (\S+) is away/],
-  ["model", /^no node serves its model (\S+):/],
+  ["model", /^no node serves (?:version \d+ of )?its model (\S+):/],
   ["camera", /^the camera/],
   ["plc", /^(?:the PLC at|no PLC is connected|cannot listen on)/],
   ["settings", /^(?:its model|its registers|it has a region|its member|no member is called|several members)/],
@@ -15,7 +15,8 @@ const KINDS = [
   ["image", /^the last inspection ended with error 17:/],
   ["recipe", /^the last inspection ended with error 18:/],
   ["slow", /^(?:the last inspection ended with error (?:6|8|12):|a (?:trigger|part) was missed)/],
-  ["error", /^/],
+  ["error", /^(?!it goes on with its earlier settings)/],
+  ["pending", /^/],
 ];
 
 /** @param {string} station @param {string[]} problems @param {Map<string, string>} unserved The reason of each model. @returns {Cause} */
@@ -31,6 +32,12 @@ function causeOf(station, problems, unserved) {
 
 /** The one cause of a station's problems, in a word. @param {string[]} problems */
 export const kindOf = (problems) => causeOf("", problems, new Map()).kind;
+
+/** The same in a sentence. @param {string} station @param {string[]} problems @param {import("./en.js").Texts} t */
+export function alarmOf(station, problems, t) {
+  const { kind, subject = "" } = causeOf(station, problems, new Map());
+  return t.alarms[kind](station, subject);
+}
 
 /**
  * @param {Finding[]} found @param {Map<string, string>} unserved The reason of each model that no machine serves.

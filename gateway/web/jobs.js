@@ -3,7 +3,8 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { heading, levelOf } from "./health.js";
-import { call, changed, isLoggedIn, link, news } from "./live.js";
+import { call, changed, isLoggedIn, link, mayInfer, news } from "./live.js";
+import { resource } from "./resource.js";
 import { choice, table, trouble } from "./widgets.js";
 import { t, time } from "./words.js";
 
@@ -35,6 +36,9 @@ let askedAt = -Infinity;
 let known = "";
 /** The job that is looked at, with its whole document: the list has no results. @type {{id: string, document?: any}} */
 let opened = { id: "" };
+
+/** The feed knows only of jobs since the gateway's start. */
+export const exist = () => news.jobs > 0 || news.diagnostics.some((one) => SUBJECTS.includes(one.about)) || (mayInfer() && resource("any job", Infinity, () => call("jobs.list", { limit: 1 })).data?.results.length > 0);
 
 export function view() {
   if (link.isOpen && state() !== known && performance.now() - askedAt > EVERY) look();

@@ -16,6 +16,9 @@ const DAYS = [1, 30, 90];
 /** @type {Record<string, [string, string]>} */
 const STATES = { live: ["good", t.valid], expired: ["idle", t.expired], revoked: ["idle", t.revoked] };
 
+/** @type {Record<string, string>} */
+const ROLES = { client: t.roleClient, viewer: t.roleViewer, operator: t.roleOperator, engineer: t.roleEngineer };
+
 /** @type {{isOpen?: boolean, isBusy?: boolean, created?: {key: string, name: string, expires: number | null}, error?: unknown}} */
 let form = {};
 
@@ -57,7 +60,7 @@ function creation(list) {
     "form",
     { key: "creation", class: "panel row", onsubmit: (/** @type {SubmitEvent} */ event) => create(formData(event), list) },
     h("label", null, t.name, h("input", { name: "name", required: true, maxlength: 48, autocomplete: "off", spellcheck: "false", mount: focus })),
-    h("label", null, t.joinWhat, h("select", { name: "role" }, h("option", { value: "client" }, t.roleClient), h("option", { value: "operator" }, t.roleOperator), may("stations.manage") && h("option", { value: "engineer" }, t.roleEngineer))),
+    h("label", null, t.joinWhat, h("select", { name: "role" }, Object.entries(ROLES).map(([value, text]) => (value !== "engineer" || may("stations.manage")) && h("option", { value }, text)))),
     h("label", null, t.models, h("input", { name: "models", placeholder: news.caller?.models.join(", "), autocomplete: "off", spellcheck: "false" })),
     h("label", null, t.validFor, h("select", { name: "days" }, h("option", { value: "" }, t.upToAYear), DAYS.map((days) => h("option", { value: String(days) }, t.days(days))))),
     h("button", { class: "main", disabled: form.isBusy }, t.createKey),
@@ -89,7 +92,7 @@ function secret({ key, name, expires }) {
 }
 
 /** @param {any} key @param {Resource} list @returns {import("./widgets.js").TableRow} */
-function row({ id, name, models, methods, expires, state: word, revocable, local_only }, list) {
+function row({ id, name, models, methods, role, expires, state: word, revocable, why_not_revocable, local_only }, list) {
   const revoke = async () => {
     await call("keys.revoke", { id });
     expire(list);
@@ -98,9 +101,9 @@ function row({ id, name, models, methods, expires, state: word, revocable, local
     [h("b", null, name), id === news.caller?.id && h("small", null, ` ${t.yourKey}`)],
     state(...(STATES[word] ?? ["idle", word])),
     models.join(", "),
-    h("small", null, [...methods, ...(local_only ? ["local-only"] : [])].join(", ")),
+    h("small", null, [ROLES[role] ?? methods.join(", "), ...(local_only ? ["local-only"] : [])].join(", ")),
     expires ? until(expires * 1000) : t.never,
-    word === "live" && revocable && confirmButton(id, t.revoke, t.revokeNamed(name)),
+    word === "live" && (revocable ? confirmButton(id, t.revoke, t.revokeNamed(name)) : h("small", null, t.notRevocable, " ", h("span", { lang: "en" }, why_not_revocable))),
   ];
   return { key: id, cells, more: confirmation(id, t.revokeAsk(name), t.revoke, revoke) };
 }

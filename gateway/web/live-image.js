@@ -4,10 +4,11 @@ import { h } from "./dom.js";
 import { enlargeable } from "./enlarge.js";
 import { annotated, pictureOf } from "./figure.js";
 import { ask, changed } from "./live.js";
+import { pause } from "./retry.js";
 import { t } from "./words.js";
 
 /** Shortest pause between two images, in milliseconds. It is longer where they take longer, which leaves the network room. */
-const PAUSE = 200;
+const PAUSE = 1000;
 
 /** The pause after an error, in milliseconds. */
 const RETRY = 2000;
@@ -58,7 +59,7 @@ async function follow(own, request, isFinal) {
       own.error = await request(own.frame).then((response) => take(own, response)).catch((error) => error);
       if (own.error) changed();
     }
-    await new Promise((resolve) => setTimeout(resolve, own.error ? RETRY : Math.max(PAUSE, performance.now() - begun)));
+    await pause(own.error ? RETRY : Math.max(PAUSE, performance.now() - begun));
   }
   if (own.picture) URL.revokeObjectURL(own.picture.url);
 }

@@ -1,5 +1,7 @@
 /** What the gateway tells: one WebSocket for news and calls, and requests by HTTP. */
 
+import { withRetries } from "./retry.js";
+
 /**
  * @typedef {{node: string, name: string, address: string, state: string, role?: string, seen_ms_ago: number,
  *   in_flight: number, p95_us?: number, calls: number, failures: number, ejected?: string, clock_ahead_ms?: number,
@@ -17,7 +19,7 @@
  * @typedef {{used: number, total: number}} Space
  * @typedef {{node: string, cores?: number, cpu?: number, memory?: Space, disk?: Space, rate?: number, share?: number}} Usage
  * @typedef {{node: string, losses: {what: string, remedy: string}[]}} Losses
- * @typedef {{logged_in: boolean, name?: string, id?: string, models: string[],
+ * @typedef {{logged_in: boolean, name?: string, id?: string, models: string[], may: string[],
  *   keys?: {here: boolean, hosts?: {name: string, http?: string}[]}}} Caller
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
@@ -44,11 +46,15 @@
 
 /** An answer that says why there is none. */
 export class Refused extends Error {
-  /** @param {{message?: string, error?: any, code?: any, data?: any, status?: number}} body */
-  constructor(body) {
+  /** @param {{message?: string, error?: any, code?: any, data?: any, status?: number}} body @param {string | null} [retryAfter] The header. */
+  constructor(body, retryAfter) {
     super(body.message ?? (typeof body.error === "string" ? body.error : body.error?.message) ?? `HTTP ${body.status}`);
     this.code = String(body.data?.name ?? (typeof body.error === "object" ? body.error?.code : body.code) ?? "");
     this.status = body.status;
+    const { executed = "no", retry_after_ms = 1000 * Number(retryAfter ?? NaN) } = body.data ?? body;
+    const isPutOff = executed === "no" && (body.status === 429 || /^(RATE_LIMITED|BUSY)$/i.test(this.code));
+    /** In milliseconds, if the request may be sent again. @type {number | undefined} */
+    this.retryAfter = isPutOff && retry_after_ms >= 0 ? retry_after_ms : undefined;
   }
 }
 
@@ -260,7 +266,10 @@ async function identify() {
 }
 
 /** Calls a method of the gateway. @param {string} method @param {any} [params] @returns {Promise<any>} */
-export function call(method, params) {
+export const call = (method, params) => withRetries(() => callOnce(method, params));
+
+/** @type {typeof call} */
+function callOnce(method, params) {
   return new Promise((resolve, reject) => {
     if (socket?.readyState !== WebSocket.OPEN) return reject(new Refused({ message: "there is no connection" }));
     const id = ++calls;
@@ -276,7 +285,10 @@ const keyHeader = (apiKey) => (apiKey ? { "X-Api-Key": apiKey } : {});
  * Sends a request, and gives the answer if it is a good one.
  * @param {string} path @param {RequestInit & {headers?: Record<string, string>}} [options] @returns {Promise<Response>}
  */
-export async function ask(path, options = {}, apiKey = key()) {
+export const ask = (path, options = {}, apiKey = key()) => withRetries(() => askOnce(path, options, apiKey), options.signal);
+
+/** @type {typeof ask} */
+async function askOnce(path, options = {}, apiKey = "") {
   const answer = await fetch(ROOT + path, { ...options, headers: { ...options.headers, ...keyHeader(apiKey) }, cache: "no-store" });
   if (answer.ok) return answer;
   const text = await answer.text();
@@ -286,7 +298,7 @@ export async function ask(path, options = {}, apiKey = key()) {
   } catch {
     body = { message: text };
   }
-  throw new Refused({ ...body, status: answer.status });
+  throw new Refused({ ...body, status: answer.status }, answer.headers.get("Retry-After"));
 }
 
 /** With a key, or with a client certificate. */
@@ -294,3 +306,6 @@ export const isLoggedIn = () => Boolean(key() || news.caller?.logged_in);
 
 /** Whether the caller has this right. No change is offered without a login, even where the gateway would allow it. @param {string} method */
 export const may = (method) => isLoggedIn() && news.may.includes(method);
+
+/** The feed names only the rights to manage. */
+export const mayInfer = () => Boolean(news.caller?.may.includes("infer"));

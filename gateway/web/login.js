@@ -3,19 +3,21 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { PREFIX, ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
+import { pause } from "./retry.js";
 import { tellTabs } from "./tabs.js";
 import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /** How long logging out waits for the gateway, in milliseconds. */
-const LOGOUT_TIMEOUT = 2000;
+const LOGOUT_TIMEOUT = 10_000;
 
 /** What the names of stations' drafts begin with, in the browser's storage. */
 export const DRAFTS = `lineside${PREFIX}.station.`;
 
-const ENGINEER_LOGIN = "lineside login --role engineer";
+export const ENGINEER_LOGIN = "lineside login --role engineer";
 
 let isAsking = false;
+let hasLogoutFailed = false;
 /** Why the last link did not log in. @type {unknown} */
 let linkError;
 
@@ -90,9 +92,19 @@ function submitKey(event) {
   closeDialog(event);
 }
 
-/** Ends the session at the gateway. The reload drops all that the key let the page see. */
+/** Ends the session at the gateway. */
 async function logOut() {
-  await Promise.race([call("auth.logout").catch(() => {}), new Promise((resolve) => setTimeout(resolve, LOGOUT_TIMEOUT))]);
+  // A session's end may close its connection before the response.
+  const ended = call("auth.logout").then(() => true, () => ask("/v2").then(() => false, ({ status }) => status === 401));
+  if (await Promise.race([ended, pause(LOGOUT_TIMEOUT)])) return forgetKey();
+  hasLogoutFailed = true;
+  changed();
+}
+
+export const logoutFailure = () => hasLogoutFailed && h("p", { key: "logout", class: "notice", role: "alert" }, shape("warn"), " ", t.logoutFailed, " ", h("button", { class: "link", onclick: forgetKey }, t.forgetKey));
+
+/** The reload drops all that the key let the page see. */
+function forgetKey() {
   tellTabs({ ended: key() });
   // Drafts name cameras and PLCs. What another application on this host has stored stays.
   for (const name of Object.keys(localStorage)) if (name.startsWith(DRAFTS)) localStorage.removeItem(name);

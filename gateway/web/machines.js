@@ -180,10 +180,12 @@ function joinPanel(rows) {
       ];
     }
     const byHand = [h("p", { class: "small" }, t.joinByHand), command("lineside token create")];
-    if (!isHere && holders.length > 0) {
+    if (holders.length === 0) return [h("p", null, t.noCaHost)];
+    if (!isHere) {
       const { name, member } = holders[0];
-      const page = member?.http && `${location.protocol}//${member.http}/#machines`;
-      return [h("p", null, t.joinElsewhere(name), " ", page && h("a", { href: page }, t.openPage)), byHand];
+      // Without that right, the page there would only name the command too.
+      const page = may("tokens.create") && member?.http && `${location.protocol}//${member.http}/#machines`;
+      return [h("p", null, t.joinElsewhere(name), " ", page && h("a", { href: page }, t.openPage)), page ? byHand : byHand[1]];
     }
     if (!may("tokens.create")) return [h("p", null, t.joinNeedsKey), byHand];
     return [

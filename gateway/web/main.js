@@ -8,7 +8,7 @@ import * as jobs from "./jobs.js";
 import * as keys from "./keys.js";
 import { sweepLiveImage } from "./live-image.js";
 import { changed, connect, key, link, logIn, may, news, now, onNews, watch } from "./live.js";
-import { account, loginDialog, takeLogin } from "./login.js";
+import { account, loginDialog, logoutFailure, takeLogin } from "./login.js";
 import * as machines from "./machines.js";
 import * as models from "./models.js";
 import * as overview from "./overview.js";
@@ -26,10 +26,10 @@ const VIEWS = {
   overview: { title: t.overview, view: () => overview.view(false) },
   stations: { title: t.stations, view: stations.view, isListed: stations.exist },
   setup: { title: t.stations, view: setupView, isListed: () => false },
-  parts: { title: t.parts, view: parts.view },
+  parts: { title: t.parts, view: parts.view, isListed: parts.exist },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
-  jobs: { title: t.jobs, view: jobs.view },
+  jobs: { title: t.jobs, view: jobs.view, isListed: jobs.exist },
   machines: { title: t.machines, view: machines.view },
   upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },
   keys: { title: t.keys, view: keys.view, isListed: () => may("keys.manage") },
@@ -76,6 +76,8 @@ function draw() {
   const [worst] = overview.troubles();
   document.title = `${worst ? worst.what : isWall ? t.allWell : VIEWS[name].title} – Lineside`;
   body.className = isWall ? WALL : "";
+  body.classList.toggle("stale", link.lost > 0);
+  const focusedView = document.activeElement?.closest("main");
   show(
     body,
     !isWall && h("a", { key: "skip", class: "skip", href: "#content", onclick: toContent }, t.skip),
@@ -83,12 +85,15 @@ function draw() {
     h("p", { key: "told", class: "unseen", role: "status" }, worst?.short ?? worst?.what ?? (news.at ? t.allWell : t.connecting)),
     !isWall && h("header", { key: "header" }, ...top(name === "setup" ? "stations" : name)),
     // The overview says it itself.
-    link.lost > 0 && !["overview", WALL].includes(name) && h("p", { key: "lost", class: "lost" }, shape("bad"), " ", worst.what),
+    link.lost > 0 && !["overview", WALL].includes(name) && h("p", { key: "lost", class: "lost", role: "alert" }, shape("bad"), " ", worst.what, overview.otherGateways()),
+    logoutFailure(),
     h("main", { key: `content ${name}`, id: "content", tabindex: "-1", class: name }, isWall ? overview.view(true) : VIEWS[name].view(rest, query)),
     isWall && h("footer", { key: "wall" }, ...wallFooter()),
     !isWall && h("footer", { key: "footer" }, ...footer()),
     loginDialog(),
   );
+  // The button that led to this view is gone, as after Apply.
+  if (focusedView?.isConnected === false && document.activeElement === body) document.getElementById("content")?.focus({ preventScroll: true });
   sweep();
   sweepLiveImage();
 }
@@ -96,7 +101,7 @@ function draw() {
 /** @param {string} current */
 function top(current) {
   const ailing = news.members?.members.filter((row) => ["warn", "bad"].includes(machineState(row).level)).length ?? 0;
-  const listed = Object.entries(VIEWS).filter(([, { isListed }]) => isListed?.() ?? true);
+  const listed = Object.entries(VIEWS).filter(([name, { isListed }]) => (isListed?.() ?? true) || name === current);
   return [
     h("a", { class: "brand", href: "#overview" }, brand(), "Lineside"),
     h(

@@ -65,6 +65,12 @@ export function troubles() {
   return findings(news, words, now());
 }
 
+/** Links to the same view at the gateways that were there last. */
+export function otherGateways() {
+  const others = news.members?.members.filter((row) => isPresent(row) && row.member?.http && row.node !== news.members?.answered_by) ?? [];
+  return others.length > 0 && h("span", { class: "gateways" }, t.otherGateways, others.map(({ name, member }) => h("a", { href: `//${member?.http}/${location.hash}` }, name)));
+}
+
 /** @param {boolean} isWall */
 export function view(isWall) {
   const found = troubles();
@@ -104,7 +110,7 @@ const stationOffer = () => h("section", { key: "offer", class: "panel start" }, 
 /** @param {import("./health.js").Finding | undefined} worst @param {number} models */
 function verdict(worst, models) {
   if (!news.at && !worst) return [shape("idle"), h("div", null, h("h1", null, t.connecting))];
-  if (worst) return [shape(worst.level), h("div", null, told(worst, "h1"))];
+  if (worst) return [shape(worst.level), h("div", null, told(worst, "h1"), link.lost > 0 && otherGateways())];
   // A key may see the models alone.
   const machines = news.members?.members.filter(isPresent).length;
   const rate = total(Object.values(news.activity).map((one) => one.rate));

@@ -2,10 +2,9 @@
 
 import { h } from "./dom.js";
 import { enlargeable } from "./enlarge.js";
-import { blobOf } from "./figure.js";
 import { ask, changed, may } from "./live.js";
 import { prediction } from "./prediction.js";
-import { VERDICTS, causes, correctRecord, hasImage, partsLink, recordImage, recordPath, storedImage, verdictTag } from "./records.js";
+import { VERDICTS, causes, correctRecord, hasImage, heatmapOf, partsLink, recordImage, recordPath, storedImage, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { setupLink } from "./stations.js";
 import { closeDialog, facts, focus, formData, save, showModal, trouble } from "./widgets.js";
@@ -63,12 +62,7 @@ export function detail(id, records, filters, turn) {
 function figure(record) {
   const { id, prediction: result } = record;
   if (!hasImage(record)) return h("figure", null, h("div", { class: "frame" }, recordImage(record, true)));
-  /** @param {AbortSignal} signal */
-  const load = async (signal) => {
-    const { png, ...map } = await (await ask(`${recordPath(id)}/heatmap`, { signal })).json();
-    return { ...map, url: URL.createObjectURL(blobOf(png)) };
-  };
-  const heat = result?.anomaly && wantsHeatmap ? resource(`heatmap ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url)) : undefined;
+  const heat = result?.anomaly && wantsHeatmap ? heatmapOf(id) : undefined;
   const onchange = () => {
     wantsHeatmap = !wantsHeatmap;
     changed();

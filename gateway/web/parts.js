@@ -31,6 +31,13 @@ const newerCursors = new Map();
 /** Whether a download has semicolons, as Excel expects them where numbers have a decimal comma. */
 let hasSemicolons = digits(0.5).includes(",");
 
+/** The feed knows only of the last hour's parts. */
+export function exist() {
+  if (news.parts.length > 0 || !may("records")) return news.parts.length > 0;
+  const { data } = resource("any part", Infinity, (signal) => getRecords("", { limit: 1 }, signal));
+  return Boolean(data?.recording || data?.records.length);
+}
+
 /** @param {string} id @param {Filters} filters */
 export function view(id, filters) {
   if (!may("records")) return [h("div", { class: "title" }, h("h1", null, t.parts)), loginHint(t.partsNeedLogin)];
@@ -61,7 +68,7 @@ export function view(id, filters) {
         h("button", { class: "quiet", disabled: download.isBusy, onclick: () => downloadCsv(filters, isPartial) }, t.downloadCsv),
       ),
     ),
-    form(filters),
+    h("details", { key: "filters", class: "on-phone", open: !window.matchMedia("(max-width: 45rem)").matches }, h("summary", null, t.filters), form(filters)),
     h(
       "div",
       { key: "verdicts", class: "toolbar" },
@@ -79,7 +86,7 @@ export function view(id, filters) {
     trouble(page.error),
     unreachable(page.data?.unreachable),
     gallery(records, filters, chosen),
-    page.data && records.length === 0 && h("div", { class: "empty" }, h("h2", null, isRecording ? t.noParts : t.recordingOff), isRecording ? h("details", null, h("summary", null, t.switchRecordingOn), recordingHint(filters.model)) : recordingHint(filters.model)),
+    page.data && records.length === 0 && h("div", { class: "empty" }, h("h2", null, isRecording ? t.noParts : t.recordingOff), !isRecording && recordingHint(filters.model)),
     h(
       "div",
       { key: "pages", class: "actions pages" },

@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { annotated, pictureOf } from "./figure.js";
+import { annotated, blobOf, pictureOf } from "./figure.js";
 import { ask } from "./live.js";
 import { allBoxes, boxTone, summary } from "./prediction.js";
 import { resource } from "./resource.js";
@@ -71,10 +71,25 @@ export function recordImage(record, isLarge) {
   return hasImage(record) ? storedImage(id, prediction, isLarge) : h("span", null, t.noImage, isLarge && no_image && h("small", null, t.noImageWhy[no_image] ?? no_image));
 }
 
+/** @param {string} id A record's. */
+export function imageOf(id) {
+  const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(`${recordPath(id)}/image`, { signal })).blob());
+  return resource(`image ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
+}
+
+/** Where the version that judged a part finds the defect. It runs the model again. @param {string} id A record's. */
+export function heatmapOf(id) {
+  /** @param {AbortSignal} signal */
+  const load = async (signal) => {
+    const { png, ...map } = await (await ask(`${recordPath(id)}/heatmap`, { signal })).json();
+    return { ...map, url: URL.createObjectURL(blobOf(png)) };
+  };
+  return resource(`heatmap ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
+}
+
 /** @param {string} id A record's. @param {any} prediction @param {boolean} isLarge @param {string} [heatmap] */
 export function storedImage(id, prediction, isLarge, heatmap) {
-  const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(`${recordPath(id)}/image`, { signal })).blob());
-  const { data, error } = resource(`image ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
+  const { data, error } = imageOf(id);
   if (!data) return error && h("span", null, t.noImage, isLarge && h("small", null, error.message));
   return data.width > 0 ? annotated(data, prediction, { alt: isLarge ? t.picture : "", hasLabels: isLarge, heatmap }) : h("span", null, t.noPreview);
 }

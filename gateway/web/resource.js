@@ -22,7 +22,7 @@ export function resource(key, everyMs, load, release) {
   resources.set(key, own);
   own.isUsed = true;
   const isStale = own.opened !== link.opened || (performance.now() - own.loadedAt > everyMs && !document.hidden);
-  if (link.isOpen && !own.loading && isStale) refresh(own, load);
+  if (link.isOpen && !own.loading && isStale) refresh(own, load).then(() => everyMs < Infinity && setTimeout(changed, everyMs + 1));
   return own;
 }
 
@@ -38,6 +38,8 @@ async function refresh(own, load) {
     if (!loading.signal.aborted) Object.assign(own, { data, error: undefined });
   } catch (error) {
     own.error = error;
+    // Otherwise what is loaded only once would stay missing after a long wait for the rate limit.
+    if (loading.signal.aborted) own.opened = 0;
   }
   clearTimeout(timer);
   Object.assign(own, { loading: undefined, loadedAt: performance.now() });

@@ -117,7 +117,7 @@ function form(draft) {
   return h(
     "form",
     { key: "form", class: "panel fields", onsubmit },
-    h("label", { key: "name" }, t.stationName, h("input", { value: settings.name ?? "", required: true, readonly: Boolean(draft.name), maxlength: 48, pattern: "[A-Za-z0-9][\\w.\\-]*", title: t.nameRule, autocomplete: "off", spellcheck: "false", onchange: (/** @type {any} */ { target }) => set({ name: target.value.trim() }) })),
+    h("label", { key: "name" }, t.stationName, h("input", { value: settings.name ?? "", required: true, readonly: Boolean(draft.name), maxlength: 48, pattern: "[A-Za-z0-9][\\w.\\-]*", oninput: (/** @type {any} */ { target }) => target.setCustomValidity(target.validity.patternMismatch ? t.nameRule : ""), autocomplete: "off", spellcheck: "false", onchange: (/** @type {any} */ { target }) => set({ name: target.value.trim() }) })),
     // To choose the standby as the member swaps the two.
     field(settings, "member", { options: stationMembers().map(({ name }) => [name, name]) }, ({ member }) => set({ member, ...(member === settings.standby && { standby: settings.member }) })),
     (standbys.length > 0 || settings.standby) && field(settings, "standby", { options: [["", t.withoutStandby], ...standbys], hint: t.standbyWhy }, setStandby),

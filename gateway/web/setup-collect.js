@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { ask, call, changed, may } from "./live.js";
 import { getRecords, hasImage, partsLink, queryOf, recordPath, unreachable } from "./records.js";
 import { expire, resource } from "./resource.js";
+import { pause } from "./retry.js";
 import { testCamera } from "./setup-camera.js";
 import { edit, field, recipesOf } from "./setup-draft.js";
 import { formData, trouble } from "./widgets.js";
@@ -29,9 +30,8 @@ const TIMEOUT = 30_000;
 export const imagesPath = ({ station, recipe }, id, query) => `/v1/teaching/${encodeURIComponent(station)}/images${id ? `/${id}` : ""}${queryOf({ recipe, ...query })}`;
 
 /** Returns the image's id. @param {Setup} setup @param {string} label @param {Blob} body @param {string} [record] Where it comes from. */
-export async function addImage({ set, teaching }, label, body, record) {
+export async function addImage({ set }, label, body, record) {
   const { id } = await (await ask(imagesPath(set, "", { label, record }), { method: "POST", headers: { "Content-Type": "application/octet-stream" }, body })).json();
-  expire(teaching);
   return /** @type {string} */ (id);
 }
 
@@ -120,9 +120,6 @@ function corrections(setup) {
     trouble(own?.error ?? error),
   );
 }
-
-/** @param {number} ms */
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Collects good images: those of the parts that the line inspects from now on, or the camera's at an interval. @param {Setup} setup @param {"line" | "camera"} source */
 export function collector(setup, source) {

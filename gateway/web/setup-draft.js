@@ -9,7 +9,8 @@ import { t } from "./words.js";
 
 /**
  * `name` is empty until the station is applied. `stored` is the latest response of `stations.settings`, and `revision` the
- * one that the draft started from. `recipe` is the number of the one that is shown, and `taught` has, by recipe, the results
+ * one that the draft started from, with its settings in `base`. `awaited` has, by recipe, the teaching that it has started.
+ * `recipe` is the number of the one that is shown, and `taught` has, by recipe, the results
  * that Apply pushes. `attempt` counts the connections to the camera, and is 0 while its fields are being edited; `seen` is
  * the attempt whose latest request gave an image.
  * @typedef {Record<string, any>} Settings The keys of a `[[stations]]` table.
@@ -18,7 +19,8 @@ import { t } from "./words.js";
  *   line?: Record<string, Recipe & {serving_version: number | null, serving_threshold: number | null}>,
  *   kept?: {ok_image_share: number, ok_images_kept: number}}} Stored
  * @typedef {{name: string, settings: Settings, secrets: {password?: string, certificate?: string}, attempt: number, seen?: number,
- *   stored: Stored, revision?: string, recipe: string, taught: Record<string, string>,
+ *   stored: Stored, revision?: string, recipe: string, taught: Record<string, string>, base?: Settings,
+ *   awaited: Record<string, {since: number, lastEnded?: number, threshold: number} | undefined>,
  *   isBusy?: boolean, error?: unknown, warnings?: string[]}} Draft
  */
 
@@ -46,15 +48,15 @@ export function openDraft(name) {
   if (!data) return { error };
   const member = stationMembers().find((row) => row.node === news.members?.answered_by)?.name;
   const saved = JSON.parse(localStorage.getItem(DRAFTS + name) ?? "null");
-  const { settings, revision, taught = {}, recipe = "0", isConnected } = saved ?? { settings: structuredClone(data.settings) ?? { member, record: true }, revision: data.revision, isConnected: Boolean(name) };
-  draft = { name, settings, secrets: {}, stored: data, revision, recipe, taught, attempt: 0 };
+  const { settings, revision, base = data.settings, taught = {}, awaited = {}, recipe = "0", isConnected } = saved ?? { settings: structuredClone(data.settings) ?? { member, record: true }, revision: data.revision, isConnected: Boolean(name) };
+  draft = { name, settings, secrets: {}, stored: data, revision, base, recipe, taught, awaited, attempt: 0 };
   if (isConnected && (!settings.camera_user || isStored(draft, "has_password"))) draft.attempt = ++attempts;
   return { draft };
 }
 
 /** A draft without edits follows the line. One with edits keeps its revision, and is then outdated. @param {Draft} own @param {Stored} stored */
 function follow(own, stored) {
-  if (own.name && stored.revision !== own.revision && own.revision === own.stored.revision && isApplied(own)) Object.assign(own, { settings: structuredClone(stored.settings), revision: stored.revision });
+  if (own.name && stored.revision !== own.revision && own.revision === own.stored.revision && isApplied(own)) Object.assign(own, { settings: structuredClone(stored.settings), revision: stored.revision, base: stored.settings });
   own.stored = stored;
 }
 
@@ -84,14 +86,20 @@ export function setRecipes(own, recipes) {
   edit(own, { ...NO_RECIPES, ...(recipes[0] && Object.keys(recipes).length === 1 ? { recipe_name: only.model && recipe_name, ...only } : { recipes: Object.fromEntries(Object.entries(recipes).map(([number, recipe]) => [number, shortest(recipe)])) }) });
 }
 
-/** Sets keys of the recipe that is shown. @param {Draft} own @param {Recipe} keys */
-export const editRecipe = (own, keys) => setRecipes(own, { ...recipesOf(own.settings), [own.recipe]: { ...recipeOf(own), ...keys } });
+/** Sets keys of a recipe. @param {Draft} own @param {Recipe} keys */
+export const editRecipe = (own, keys, number = own.recipe) => setRecipes(own, { ...recipesOf(own.settings), [number]: { ...recipesOf(own.settings)[number], ...keys } });
+
+/** A recipe no longer gets what was or is being taught for it. @param {Draft} own */
+export function dropTeaching(own, number = own.recipe) {
+  delete own.taught[number];
+  delete own.awaited[number];
+}
 
 /** Equal for settings that mean the same. @param {Settings} [settings] */
 const canonical = (settings = {}) => JSON.stringify({ ...settings, ...NO_RECIPES, recipes: recipesOf(settings) }, (_, inner) => (inner?.constructor === Object ? Object.fromEntries(Object.entries(inner).sort(([a], [b]) => a.localeCompare(b))) : inner));
 
 /** @param {Draft} own */
-export const isApplied = ({ stored, settings, secrets, taught }) => canonical(stored.settings ?? {}) === canonical(settings) && Object.keys({ ...secrets, ...taught }).length === 0;
+export const isApplied = ({ stored, settings, secrets, taught, awaited }) => canonical(stored.settings ?? {}) === canonical(settings) && Object.keys({ ...secrets, ...taught, ...awaited }).length === 0;
 
 /** The params of `stations.review` and `stations.apply`. @param {Draft} own */
 export const changeOf = ({ settings, secrets, revision, taught }) => ({ settings, revision, taught, ...secrets });
@@ -103,11 +111,11 @@ export function edit(own, keys, table = own.settings) {
     else table[key] = value;
   }
   Object.assign(own, { error: undefined, warnings: undefined });
-  const { settings, revision, taught, recipe } = own;
+  const { settings, revision, base, taught, awaited, recipe } = own;
   // Some cameras take their login in the query.
   const camera = /[?&][^=&]*(pass|pwd|token|key|secret)/i.test(settings.camera ?? "") ? undefined : settings.camera;
   if (isApplied(own)) localStorage.removeItem(DRAFTS + own.name);
-  else localStorage.setItem(DRAFTS + own.name, JSON.stringify({ settings: { ...settings, camera }, revision, taught, recipe, isConnected: own.attempt > 0 && Boolean(camera) }));
+  else localStorage.setItem(DRAFTS + own.name, JSON.stringify({ settings: { ...settings, camera }, revision, base, taught, awaited, recipe, isConnected: own.attempt > 0 && Boolean(camera) }));
   changed();
 }
 
@@ -119,8 +127,24 @@ export function connectCamera(own, isWanted) {
 
 /** Makes these settings the draft, against what the line runs now. @param {Draft} own @param {Settings} settings */
 export function startFrom(own, settings) {
-  Object.assign(own, { settings: structuredClone(settings), revision: own.stored.revision, secrets: {}, taught: {} });
+  Object.assign(own, { settings: structuredClone(settings), revision: own.stored.revision, base: own.stored.settings, secrets: {}, taught: {}, awaited: {} });
   connectCamera(own, !settings.camera_user || isStored(own, "has_password"));
+}
+
+/** Moves the draft onto what the line runs now. It keeps only the settings and the recipes that it has changed. @param {Draft} own */
+export function rebase(own) {
+  const { base = {}, settings, stored } = own;
+  const sides = [base, settings, structuredClone(stored.settings ?? {})];
+  /** @param {Settings[]} tables @param {Settings} [kept] */
+  const merge = ([before, mine, theirs], kept = {}) => {
+    const choose = (/** @type {string} */ key) => (key in kept || canonical({ value: before[key] }) !== canonical({ value: mine[key] }) ? mine : theirs)[key];
+    return Object.fromEntries(Object.keys({ ...mine, ...theirs }).flatMap((key) => (choose(key) === undefined ? [] : [[key, choose(key)]])));
+  };
+  Object.assign(own, { settings: merge(sides), base: stored.settings, revision: stored.revision });
+  // A password that was typed is for the draft's camera.
+  if (own.settings.camera !== settings.camera) Object.assign(own, { secrets: {}, attempt: 0 });
+  const recipes = merge(sides.map(recipesOf), { ...own.taught, ...own.awaited });
+  setRecipes(own, Object.keys(recipes).length > 0 ? recipes : recipesOf(settings));
 }
 
 /** Forgets what was not applied. @param {Draft} own */
@@ -143,7 +167,10 @@ export async function apply(own, { step, accept, then }) {
     const { warnings } = await call("stations.apply", { ...changeOf(own), accept });
     const stored = await call("stations.settings", { station: name });
     localStorage.removeItem(DRAFTS + own.name);
+    const { awaited } = own;
     startFrom(Object.assign(own, { name, stored }), stored.settings);
+    // A PLC may be connected while the first model is being taught.
+    edit(Object.assign(own, { awaited }), {});
     own.warnings = warnings;
     if (location.hash.startsWith("#setup")) location.hash = (warnings.length === 0 && then) || setupLink(name, step);
   } catch (error) {

@@ -1,4 +1,4 @@
-/** A station's revisions: who changed what and when. Restoring one makes it the draft. */
+/** A station's revisions: who changed what and when. Restoring puts one recipe, or all of a revision, into the draft. */
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
@@ -6,7 +6,7 @@ import { call } from "./live.js";
 import { recipeSummary, recipeTitle, regionText } from "./recipes.js";
 import { resource } from "./resource.js";
 import { changeList } from "./setup-compare.js";
-import { isApplied, startFrom } from "./setup-draft.js";
+import { dropTeaching, edit, isApplied, recipesOf, setRecipes, startFrom } from "./setup-draft.js";
 import { setupLink } from "./stations.js";
 import { confirmButton, confirmation, state, trouble } from "./widgets.js";
 import { dateTime, t } from "./words.js";
@@ -14,7 +14,7 @@ import { dateTime, t } from "./words.js";
 /**
  * @typedef {{revision: string, time: string | null, author: string | null, changes: import("./setup-compare.js").Change[],
  *   settings: import("./setup-draft.js").Settings | null, recipes: Record<string, import("./recipes.js").Recipe>,
- *   lacks: {code: string, message: string}[]}} Revision
+ *   lacks: {code: string, recipe: number | null, message: string}[]}} Revision
  */
 
 /** How often it is loaded, in milliseconds. */
@@ -41,7 +41,8 @@ function entry(draft, { revision, time, author, changes, settings, recipes, lack
   const contents = Object.entries(recipes).map(([number, recipe]) => {
     // Without a name, the title is the model already.
     const facts = [recipe.name && recipe.model, recipeSummary(recipe), `${t.region}: ${regionText(recipe.region)}`].filter(Boolean);
-    return h("li", null, h("b", null, recipeTitle(number, recipe, Boolean(settings?.recipes))), ` · ${facts.join(" · ")} · `, h("code", null, recipe.revision));
+    const isRestorable = settings && !isCurrent && recipe.revision !== draft.stored.line?.[number]?.revision && lacks.every((one) => one.recipe !== Number(number));
+    return h("li", null, h("b", null, recipeTitle(number, recipe, Boolean(settings?.recipes))), ` · ${facts.join(" · ")} · `, h("code", null, recipe.revision), " ", isRestorable && h("button", { onclick: () => restoreRecipe(draft, settings, number) }, t.restore));
   });
   return h(
     "li",
@@ -51,12 +52,21 @@ function entry(draft, { revision, time, author, changes, settings, recipes, lack
       { class: "toolbar" },
       h("h2", null, time ? dateTime(Date.parse(time)) : revision, author && h("small", { class: "below" }, author)),
       isCurrent && state("idle", t.currentRevision),
-      canRestore && (isApplied(draft) ? h("button", { class: "quiet", onclick: restore }, t.restore) : confirmButton(id, t.restore)),
+      canRestore && (isApplied(draft) ? h("button", { class: "quiet", onclick: restore }, t.restoreAll) : confirmButton(id, t.restoreAll)),
     ),
-    confirmation(id, t.restoreAsk, t.restore, restore),
+    confirmation(id, t.restoreAsk, t.restoreAll, restore),
     settings ? !isFirst && changeList(changes, Boolean(settings.recipes)) : h("p", null, t.stationRemoved),
     h("ul", { key: "recipes", class: "small differences" }, contents),
     !isCurrent && Object.values(recipes).some(({ version }) => !version) && h("p", { class: "small" }, t.followsNewest),
     lacks.map(({ code, message }) => h("p", { class: "notice" }, shape("warn"), " ", t.lacks[code], h("small", { class: "below", lang: "en" }, message))),
   );
+}
+
+/** @param {import("./setup-draft.js").Draft} draft @param {import("./setup-draft.js").Settings} earlier @param {string} number */
+function restoreRecipe(draft, earlier, number) {
+  dropTeaching(draft, number);
+  setRecipes(draft, { ...recipesOf(draft.settings), [number]: structuredClone(recipesOf(earlier)[number]) });
+  // The two words belong to the model, unless other recipes share them.
+  if (!draft.settings.recipes) edit(draft, { pass: earlier.pass, fail: earlier.fail });
+  location.hash = setupLink(draft.name, "review", number);
 }

@@ -67,7 +67,7 @@ function add(setup, label, files) {
       } catch (error) {
         own.problems.push(`${name}: ${/** @type {Error} */ (error).message}`);
       }
-      own.waiting--;
+      if (--own.waiting === 0) expire(setup.teaching);
       changed();
     });
   }
@@ -163,7 +163,8 @@ function collected(setup, label) {
     h("div", { class: "toolbar" }, h("h2", null, shape(label), " ", `${t.exampleSets[label]}: ${all.length}`), all.length > 0 && confirmButton(`clear ${label}`, t.removeAll)),
     confirmation(`clear ${label}`, t.removeImagesAsk(all.length), t.removeAll, () => relabel(all, null)),
     h("p", { class: "small" }, label === "bad" ? t.badImagesWhy : missing > 0 ? t.moreGoodNeeded(missing) : t.goodImagesWhy),
-    h("ul", { key: "images", class: "gallery" }, all.slice(-shown[label]).reverse().map(one)),
+    // Previews that the next uploads push out of sight would only slow those down.
+    h("ul", { key: "images", class: "gallery" }, page.waiting < PAGE && all.slice(-shown[label]).reverse().map(one)),
     all.length > shown[label] && h("button", { class: "quiet", onclick: () => setPage({ shown: { ...shown, [label]: shown[label] + PAGE } }) }, t.showMore),
   );
 }

@@ -3,9 +3,9 @@
 import { h } from "./dom.js";
 import { applyResult } from "./setup-compare.js";
 import { apply, edit, field, isApplied, recipesOf } from "./setup-draft.js";
-import { SIDES, signals } from "./station-panels.js";
+import { SIDES, isPlcWell, plcState, signals } from "./station-panels.js";
 import { setupLink } from "./stations.js";
-import { state, trouble } from "./widgets.js";
+import { trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /** @typedef {import("./setup-draft.js").Settings} Settings */
@@ -45,7 +45,7 @@ const KINDS = {
 export function isDone({ draft: { settings, stored }, station }) {
   const { keys, address } = KINDS[settings.trigger?.kind] ?? {};
   // Only a connection proves a PLC's settings.
-  if (address) return Boolean(station?.plc?.connected) && JSON.stringify(settings.trigger) === JSON.stringify(stored.settings?.trigger);
+  if (address) return Boolean(station && isPlcWell(station)) && JSON.stringify(settings.trigger) === JSON.stringify(stored.settings?.trigger);
   return Boolean(keys) && Object.entries(keys).every(([key, { required }]) => !required || key in settings.trigger);
 }
 
@@ -95,7 +95,7 @@ export function view({ draft, station }) {
     h(
       "div",
       { key: "map" },
-      isLive && h("div", { key: "live" }, h("p", { class: "plc-state", role: "status" }, state(station.plc.connected ? "good" : "bad", `${t.plc} ${station.plc.connected ? t.connected : t.notConnected}`)), !station.plc.connected && trouble(station.plc.error && { message: station.plc.error }), signals(station)),
+      isLive && h("div", { key: "live" }, h("p", { class: "plc-state", role: "status" }, t.plc, " ", plcState(station)), trouble(station.plc.error && { message: station.plc.error }), signals(station)),
       address ? registerMap(settings, hasTwoBlocks, (offset, isFromPlc) => bases.map((first) => address(trigger, first + offset, isFromPlc))) : h("p", { class: "panel" }, t.withoutPlc),
     ),
   ];

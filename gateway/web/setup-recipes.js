@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { call, changed } from "./live.js";
 import { recipeTitle, regionText } from "./recipes.js";
 import { expire, resource } from "./resource.js";
-import { editRecipe, recipeOf, recipesOf, setRecipes } from "./setup-draft.js";
+import { dropTeaching, editRecipe, recipeOf, recipesOf, setRecipes } from "./setup-draft.js";
 import { setupLink } from "./stations.js";
 import { confirmButton, confirmation, focus, formData, trouble } from "./widgets.js";
 import { score, t } from "./words.js";
@@ -50,7 +50,7 @@ export function recipePanel(setup, step) {
     return h("button", { class: "quiet", "aria-expanded": String(isOpen), onclick: () => setAdding(isOpen ? undefined : { draft, isCopy, number }) }, text);
   };
   const remove = async () => {
-    delete draft.taught[draft.recipe];
+    dropTeaching(draft);
     setRecipes(draft, Object.fromEntries(Object.entries(recipes).filter(([number]) => number !== draft.recipe)));
   };
   return h(

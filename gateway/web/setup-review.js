@@ -9,7 +9,7 @@ import { applyResult, changeList, checks, comparison, notices } from "./setup-co
 import { apply, changeOf, discard, edit, field, isApplied, recipesOf } from "./setup-draft.js";
 import { triggerChange } from "./setup-plc.js";
 import { setupLink, stationLink } from "./stations.js";
-import { command, confirmation, confirmButton, state, trouble } from "./widgets.js";
+import { command, confirmation, confirmButton, focus, state, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /** @typedef {import("./setup.js").Setup} Setup */
@@ -17,7 +17,7 @@ import { t } from "./words.js";
 /** @typedef {import("./setup-compare.js").Review} Review */
 
 /** How often the review is loaded, in milliseconds. */
-const EVERY = 500;
+const EVERY = 1000;
 
 /** Each visit of the step and each "Compare again" is a round, which starts with the latest records. */
 let [round, startedRound] = [0, -1];
@@ -53,18 +53,14 @@ export function view(setup) {
   const { name, settings } = draft;
   const recipes = recipesOf(settings);
   const untaught = settings.recipes ? Object.keys(recipes).filter((number) => !recipes[number].model) : [];
-  const isReviewable = untaught.length === 0 && (draft.revision === draft.stored.revision || draft.isBusy);
+  const awaited = Object.keys(draft.awaited);
+  const isReviewable = awaited.length === 0 && untaught.length === 0 && (draft.revision === draft.stored.revision || draft.isBusy);
   const { key = "", review = undefined, error = undefined } = isReviewable ? reviewOf(draft) : {};
   const isDue = !isApplied(draft);
   const found = isDue && review && !review.running ? review : undefined;
   const forget = async () => {
     discard(draft);
     location.hash = name ? stationLink(name) : "stations";
-  };
-  const remove = async () => {
-    await call("stations.remove", { station: name, revision: draft.stored.revision });
-    discard(draft);
-    location.hash = "stations";
   };
   const { boxes, isConfirmed } = risks(key, found, triggerChange(draft));
   const isReady = Boolean(found) && found?.blockers.length === 0 && isConfirmed && !draft.isBusy;
@@ -75,6 +71,7 @@ export function view(setup) {
       { key: "settings", class: "panel fields" },
       isDue && name && review && [h("h2", { key: "title" }, t.whatChanges), changeList(review.changes, Boolean(settings.recipes))],
       untaught.map((number) => h("p", { class: "notice" }, shape("warn"), " ", h("a", { href: setupLink(name, "teach", number) }, t.recipeWithoutModel(number)))),
+      awaited.map((number) => h("p", { class: "notice" }, shape("warn"), " ", h("a", { href: setupLink(name, "teach", number) }, t.teachingAwaited))),
       trouble(error),
       field(settings, "record", { type: "checkbox" }, (keys) => edit(draft, keys)),
       keptImages(draft),
@@ -97,13 +94,11 @@ export function view(setup) {
       h(
         "div",
         { key: "actions", class: "actions" },
-        isDue ? h("button", { key: "apply", class: "main", "aria-disabled": String(!isReady), onclick }, t.apply) : h("a", { key: "show", class: "button main", href: stationLink(name) }, t.showStation),
+        isDue ? h("button", { key: "apply", class: "main", "aria-disabled": String(!isReady), onclick }, t.apply) : h("a", { key: "show", class: "button main", href: stationLink(name), mount: draft.warnings && focus }, t.showStation),
         isDue && name && h("button", { key: "again", class: "quiet", "aria-disabled": String(!found), onclick: () => found && again() }, t.compareAgain),
         isDue && confirmButton("discard", t.discard),
-        name && confirmButton("remove", t.removeStation),
       ),
       confirmation("discard", t.discardAsk, t.discard, forget),
-      confirmation("remove", t.removeStationAsk(name), t.removeStation, remove),
     ),
   ];
 }

@@ -8,7 +8,7 @@ import { ask, call, changed, news } from "./live.js";
 import { STEP, SUGGESTED, report } from "./report.js";
 import { expire, resource } from "./resource.js";
 import { offers } from "./setup-collect.js";
-import { edit, editRecipe, field, recipeOf, recipesOf } from "./setup-draft.js";
+import { dropTeaching, edit, editRecipe, field, recipeOf, recipesOf } from "./setup-draft.js";
 import { GOOD_MIN, examples, thumbnail } from "./setup-images.js";
 import { inEffect, lineOf } from "./setup-recipes.js";
 import { setupLink } from "./stations.js";
@@ -22,12 +22,33 @@ import { t } from "./words.js";
 /** How often the models to choose from are loaded, in milliseconds. */
 const MODELS_EVERY = 5000;
 
-/** `tried` is the threshold that was chosen for a result before it is in the draft. */
-const fresh = (key = "") => ({ key, way: "teach", size: "224", switches: /** @type {Record<string, boolean | undefined>} */ ({}), shown: "latest", tried: { id: "", threshold: SUGGESTED }, isBusy: false, note: "", error: /** @type {unknown} */ (undefined) });
+/** `options` are those that were changed since the last teaching. */
+const fresh = (key = "") => ({ key, way: "teach", options: /** @type {Record<string, any>} */ ({}), isBusy: false, note: "", error: /** @type {unknown} */ (undefined) });
 let page = fresh();
 
 /** @param {Setup} setup */
-export const isDone = ({ draft }) => Object.values(recipesOf(draft.settings)).every(({ model }) => model);
+const optionsOf = ({ teaching }) => ({ ...teaching.data?.options, ...page.options });
+
+/** Whether each recipe has a model that serves, or a result that Apply can push. @param {Setup} setup */
+export function isDone(setup) {
+  const { settings, taught, awaited } = setup.draft;
+  const served = [...news.models.filter(serves).map(({ name }) => name), ...news.upstreams.routes.map(({ model }) => model)];
+  return !isOutdated(setup) && Object.entries(recipesOf(settings)).every(([number, { model = "" }]) => !awaited[number] && (taught[number] || served.includes(model)));
+}
+
+/** Whether the member has another result than the draft. @param {Setup} setup */
+const isOutdated = ({ draft, teaching: { data } }) => Boolean(draft.taught[draft.recipe] && data) && draft.taught[draft.recipe] !== data.taught?.id;
+
+/** Puts the result of the draft's teaching into it, whichever step is open. @param {Setup["draft"]} draft @param {string} recipe @param {any} teaching */
+export function takeResult(draft, recipe, { askedAt = 0, running, taught, options, error, interrupted } = {}) {
+  const { since = 0, lastEnded, threshold } = draft.awaited[recipe] ?? {};
+  if (askedAt < since || (running?.station === draft.settings.name && running.recipe === Number(recipe))) return;
+  if (taught && options?.ended_ms !== lastEnded) return use(draft, { model: taught.model, threshold }, [], taught.id, recipe);
+  delete draft.awaited[recipe];
+  edit(draft, {});
+  // Review must not look as if it had worked.
+  draft.error = (error || interrupted) && { message: error ?? t.teachingInterrupted };
+}
 
 /** @param {Partial<typeof page>} next */
 function setPage(next) {
@@ -44,11 +65,11 @@ async function act({ teaching }, action) {
   expire(teaching);
 }
 
-/** Gives the recipe a model. @param {Setup} setup @param {import("./recipes.js").Recipe} keys @param {string[]} verdicts @param {string} [taught] */
-function use({ draft }, keys, [pass, fail], taught) {
-  if (taught) draft.taught[draft.recipe] = taught;
-  else delete draft.taught[draft.recipe];
-  editRecipe(draft, { version: undefined, threshold: undefined, ...keys });
+/** Gives the recipe a model. @param {Setup["draft"]} draft @param {import("./recipes.js").Recipe} keys @param {string[]} verdicts @param {string} [taught] */
+function use(draft, keys, [pass, fail], taught, recipe = draft.recipe) {
+  dropTeaching(draft, recipe);
+  if (taught) draft.taught[recipe] = taught;
+  editRecipe(draft, { version: undefined, threshold: undefined, ...keys }, recipe);
   // Recipes share the station's two words.
   if (!draft.settings.recipes) edit(draft, { pass: pass === "OK" ? undefined : pass, fail: fail === "NOK" ? undefined : fail, ...(!keys.model && { record: true }) });
 }
@@ -58,34 +79,23 @@ export function view(setup) {
   const { draft, set, teaching } = setup;
   const key = JSON.stringify(set);
   if (page.key !== key) page = fresh(key);
-  const { running, error, interrupted, taught, backbone_url } = teaching.data ?? {};
+  const { running, error, interrupted, backbone_url } = teaching.data ?? {};
   const ways = choice(t.model, [["teach", t.teachNew], ["existing", t.useExisting]], page.way, (way) => setPage({ way }));
   const current = reportOfDraft(setup);
   const isRunning = running?.station === set.station && running.recipe === set.recipe;
-  const latest = page.way === "teach" && taught && !isRunning && identityOf(taught) !== identityOf(current.taught) ? taught : undefined;
   const start = [
-    running ? progress(setup, running, isRunning) : startForm(setup),
+    running ? progress(setup, running, isRunning) : startForm(setup, current),
     interrupted && !running && h("p", { key: "interrupted", class: "notice", role: "alert" }, shape("warn"), " ", t.teachingInterrupted),
     trouble(page.error ?? teaching.error ?? (error && !interrupted && { message: error })),
     backbone_url && !running && backbone(setup, backbone_url, /download|backbone/.test(error ?? "")),
   ];
-  const isLatest = latest && (page.shown === "latest" || current.threshold === undefined);
   return [
     offers(setup),
     h("section", { key: "start", class: "panel" }, ways, page.way === "existing" ? existing(setup) : start),
-    (latest || current.threshold !== undefined) &&
-      h(
-        "section",
-        { key: "result", class: "panel taught" },
-        h("div", { key: "title", class: "toolbar" }, h("h2", null, latest || current.taught ? t.teachingReport : t.threshold), latest && current.threshold !== undefined && choice(t.teachingReport, [["latest", t.latestResult], ["draft", t.draftsModel]], page.shown, (shown) => setPage({ shown }))),
-        isLatest ? latestResult(setup, latest, current) : draftsModel(setup, current),
-      ),
-    trouble(draft.taught[draft.recipe] && teaching.data && draft.taught[draft.recipe] !== taught?.id && { message: t.taughtOutdated }),
+    !draft.awaited[draft.recipe] && current.threshold !== undefined && h("section", { key: "result", class: "panel taught" }, h("h2", { key: "title" }, current.taught ? t.teachingReport : t.threshold), draftsModel(setup, current)),
+    trouble(isOutdated(setup) && !running && { message: t.taughtOutdated }),
   ];
 }
-
-/** Tells one result from another: further bad images may leave the graph as it is. @param {Taught | undefined} taught */
-const identityOf = (taught) => taught && JSON.stringify([taught.id, taught.model, taught.good, taught.bad]);
 
 /** The report of the draft's model, if it was taught, and its threshold, if it takes one. @param {Setup} setup @returns {{taught?: Taught, threshold?: number}} */
 function reportOfDraft({ draft, teaching }) {
@@ -116,7 +126,7 @@ function existing(setup) {
   const all = (isKnown && resource(`history ${recipe.model}`, MODELS_EVERY, () => call("models.history", { model: recipe.model })).data?.versions) || [];
   const versions = all.filter((one) => one.state !== "removed").map(({ version }) => [version, version]);
   /** @param {import("./recipes.js").Recipe} keys */
-  const choose = (keys) => use(setup, keys, verdicts.get(keys.model ?? "") ?? []);
+  const choose = (keys) => use(draft, keys, verdicts.get(keys.model ?? "") ?? []);
   return h(
     "div",
     { key: "existing", class: "fields" },
@@ -136,37 +146,44 @@ function proposedName({ draft, set, teaching }) {
   return [teaching.data?.taught?.model, model, line?.model].find(isOwn) ?? unused;
 }
 
-/** @param {Setup} setup */
-function startForm(setup) {
+/** @param {Setup} setup @param {ReturnType<typeof reportOfDraft>} current */
+function startForm(setup, current) {
   const { draft } = setup;
   const [good, bad] = [examples(setup, "good").length, examples(setup, "bad").length];
   if (good < GOOD_MIN) return setup.teaching.data && h("p", null, t.moreGoodNeeded(GOOD_MIN - good), " ", h("a", { href: setupLink(draft.name, "images") }, t.setupSteps.images));
+  const [options, recipe] = [optionsOf(setup), recipeOf(draft)];
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
-    const fields = formData(event);
-    Object.assign(page, { size: fields.size, shown: "latest" });
-    // An empty region is the whole image, also where the running station still has one.
-    act(setup, () => call("teaching.start", { ...setup.set, model: fields.model, size: Number(fields.size), ...page.switches, region: recipeOf(draft).region ?? [] }));
+    const [{ model, size }, { surface, colour, presence, keep_odd = false }] = [formData(event), optionsOf(setup)];
+    // The recipe keeps its threshold, unless that is on the scale of a model that was not taught.
+    const kept = current.taught || recipe.model === model ? (current.threshold ?? recipe.threshold) : undefined;
+    act(setup, async () => {
+      // An empty region is the whole image, also where the running station still has one.
+      await call("teaching.start", { ...setup.set, model, size: Number(size), surface, colour, presence, keep_odd, region: recipe.region ?? [] });
+      draft.awaited[setup.set.recipe] = { since: Date.now(), lastEnded: options.ended_ms, threshold: kept ?? SUGGESTED };
+      edit(draft, {});
+    });
   };
+  const size = String(options.size ?? 224);
   return h(
     "form",
     { key: "form", class: "row", onsubmit },
     h("label", null, t.modelName, h("input", { name: "model", required: true, value: proposedName(setup), autocomplete: "off", spellcheck: "false" })),
-    h("label", null, t.resolution, h("select", { name: "size", value: page.size }, Object.entries(t.resolutions).map(([value, text]) => h("option", { value }, text)))),
-    Object.keys(t.checkNames).map(checkSwitch),
-    setup.teaching.data.taught?.odd.length > 0 && h("label", { key: "odd", class: "radio" }, h("input", { type: "checkbox", checked: Boolean(page.switches.keep_odd), onchange: (/** @type {any} */ { target }) => setSwitch("keep_odd", target.checked) }), t.keepOdd),
+    h("label", null, t.resolution, h("select", { name: "size", value: size, onchange: (/** @type {any} */ { target }) => setOption("size", target.value) }, Object.entries({ [size]: size, ...t.resolutions }).map(([value, text]) => h("option", { value }, text)))),
+    Object.keys(t.checkNames).map((check) => checkSwitch(check, options[check])),
+    setup.teaching.data.taught?.odd.length > 0 && h("label", { key: "odd", class: "radio" }, h("input", { type: "checkbox", checked: Boolean(options.keep_odd), onchange: (/** @type {any} */ { target }) => setOption("keep_odd", target.checked) }), t.keepOdd),
     h("button", { class: setup.teaching.data.taught ? "quiet" : "main", "aria-disabled": String(page.isBusy) }, setup.teaching.data.taught ? t.teachAgain : t.teach),
     h("p", { class: "small" }, t.teachFrom(good, bad), " ", t.checksWhy),
   );
 }
 
-/** @param {string} name @param {boolean | undefined} isOn */
-const setSwitch = (name, isOn) => setPage({ switches: { ...page.switches, [name]: isOn } });
+/** @param {string} name @param {unknown} value */
+const setOption = (name, value) => setPage({ options: { ...page.options, [name]: value } });
 
-/** @param {string} check */
-function checkSwitch(check) {
-  const onchange = (/** @type {any} */ { target }) => setSwitch(check, target.value === "auto" ? undefined : target.value === "true");
-  return h("label", { key: check }, t.checkNames[check], h("select", { value: String(page.switches[check] ?? "auto"), onchange }, Object.entries(t.switchStates).map(([value, text]) => h("option", { value }, text))));
+/** @param {string} check @param {boolean} [isOn] */
+function checkSwitch(check, isOn) {
+  const onchange = (/** @type {any} */ { target }) => setOption(check, target.value === "auto" ? undefined : target.value === "true");
+  return h("label", { key: check }, t.checkNames[check], h("select", { value: String(isOn ?? "auto"), onchange }, Object.entries(t.switchStates).map(([value, text]) => h("option", { value }, text))));
 }
 
 /** @param {Setup} setup @param {{station: string, recipe: number, step: string, done: number, total: number}} running @param {boolean} isOwn */
@@ -217,20 +234,6 @@ function result(setup, taught, threshold, set, actions) {
   ];
 }
 
-/** A result that is not in the draft. @param {Setup} setup @param {Taught} taught @param {ReturnType<typeof reportOfDraft>} current */
-function latestResult(setup, taught, current) {
-  const { id, model } = taught;
-  const recipe = recipeOf(setup.draft);
-  // The recipe keeps its threshold, unless that is on the scale of a model that was not taught.
-  const kept = current.taught || recipe.model === model ? (current.threshold ?? recipe.threshold) : undefined;
-  const threshold = page.tried.id === id ? page.tried.threshold : (kept ?? SUGGESTED);
-  const isForeign = lineOf(setup.draft)?.model !== model && news.models.some(({ name }) => name === model);
-  return result(setup, taught, threshold, (next) => setPage({ tried: { id, threshold: next } }), [
-    isForeign && h("p", { key: "foreign", class: "notice" }, shape("warn"), " ", t.modelExists(model)),
-    hasSameRegion(setup, taught) && h("button", { key: "use", class: "main", onclick: () => use(setup, { model, threshold }, [], id) }, t.useModel),
-  ]);
-}
-
 /** Its threshold needs no teaching. @param {Setup} setup @param {ReturnType<typeof reportOfDraft>} current */
 function draftsModel(setup, { taught, threshold = SUGGESTED }) {
   const { draft } = setup;
@@ -239,5 +242,6 @@ function draftsModel(setup, { taught, threshold = SUGGESTED }) {
   const typed = h("label", { key: "typed" }, t.threshold, h("input", { type: "number", required: true, min: STEP, max: 1 - STEP, step: STEP, value: String(threshold), onchange }));
   // The button that had the focus is gone.
   const waiting = draft.taught[draft.recipe] && h("p", { key: "waiting", role: "status", tabindex: -1, mount: (/** @type {HTMLElement} */ it) => document.activeElement === document.body && it.focus({ preventScroll: true }) }, state("idle", t.modelInDraft));
-  return taught ? result(setup, taught, threshold, set, [typed, waiting]) : typed;
+  const isForeign = waiting && taught && lineOf(draft)?.model !== taught.model && news.models.some(({ name }) => name === taught.model);
+  return taught ? result(setup, taught, threshold, set, [isForeign && h("p", { key: "foreign", class: "notice" }, shape("warn"), " ", t.modelExists(taught.model)), typed, waiting]) : typed;
 }

@@ -3,10 +3,10 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { call, may, news } from "./live.js";
-import { engineerHint } from "./login.js";
+import { ENGINEER_LOGIN, engineerHint } from "./login.js";
 import { resource } from "./resource.js";
 import * as camera from "./setup-camera.js";
-import { edit, isApplied, openDraft, recipesOf, startFrom } from "./setup-draft.js";
+import { discard, isApplied, openDraft, rebase, recipesOf, startFrom } from "./setup-draft.js";
 import { historyOf } from "./setup-history.js";
 import * as images from "./setup-images.js";
 import * as plc from "./setup-plc.js";
@@ -14,7 +14,7 @@ import { recipePanel } from "./setup-recipes.js";
 import * as review from "./setup-review.js";
 import * as teach from "./setup-teach.js";
 import { setupLink, stationLink } from "./stations.js";
-import { trouble } from "./widgets.js";
+import { command, confirmButton, confirmation, trouble } from "./widgets.js";
 import { t } from "./words.js";
 
 /**
@@ -28,7 +28,7 @@ import { t } from "./words.js";
 const STEPS = { camera, images, teach, plc, review };
 
 /** How often the stations and the teaching are loaded, in milliseconds. */
-const EVERY = 500;
+const EVERY = 1000;
 
 const NAME = /^[A-Za-z0-9][\w.-]{0,47}$/;
 
@@ -38,9 +38,11 @@ export function view(name, query) {
   const links = name && h("div", { class: "actions" }, h("a", { class: "button", href: stationLink(name) }, t.showStation), h("a", { class: "button", href: setupLink(name, isHistory ? "" : "history") }, isHistory ? t.change : t.history));
   const title = h("div", { key: "title", class: "title" }, h("h1", null, isHistory ? t.historyOf(name) : name ? t.changeStation(name) : t.addStation), links);
   if (!news.at) return title;
-  if (!may("stations.manage")) return [title, engineerHint()];
   const { here, hosts = [] } = news.caller?.keys ?? {};
-  if (!here) return [title, news.caller && elsewhere(name, hosts)];
+  // A login at this gateway would not help.
+  if (!here && hosts.length > 0) return [title, elsewhere(name, hosts)];
+  if (!may("stations.manage")) return [title, engineerHint()];
+  if (!here) return [title, news.caller && h("p", { class: "empty" }, t.noCaHost)];
   const { draft, error } = openDraft(name);
   if (!draft) return [title, trouble(error)];
   if (isHistory) return [title, historyOf(draft)];
@@ -53,7 +55,10 @@ export function view(name, query) {
   const isTaken = !name && Boolean(station) && !draft.isBusy;
   const isNamed = NAME.test(own) && !isTaken;
   const set = { station: own, recipe: Number(draft.recipe) };
-  const teaching = resource(`teaching ${own} ${set.recipe}`, EVERY, async () => (isNamed ? call("teaching.get", set) : undefined));
+  /** @param {string} recipe */
+  const teachingOf = (recipe) => resource(`teaching ${own} ${recipe}`, EVERY, async () => (isNamed ? { askedAt: Date.now(), ...(await call("teaching.get", { ...set, recipe: Number(recipe) })) } : undefined));
+  for (const recipe of Object.keys(draft.awaited)) teach.takeResult(draft, recipe, teachingOf(recipe).data);
+  const teaching = teachingOf(draft.recipe);
   const setup = { draft, station: name ? station : undefined, set, teaching };
   const names = Object.keys(STEPS);
   const step = isNamed && names.includes(query.step) ? query.step : names[0];
@@ -68,26 +73,32 @@ export function view(name, query) {
     // A first station needs no word of recipes until it has images.
     (name || draft.settings.recipes ? ["camera", "images", "teach"] : ["teach"]).includes(step) && recipePanel(setup, step),
     h("div", { key: step, class: `step ${step}` }, STEPS[step].view(setup)),
-    h("div", { key: "turn", class: "actions turn" }, before && h("a", { class: "button", href: setupLink(name, before) }, t.back), next && isNamed && h("a", { class: "button main", href: setupLink(name, next) }, t.nextStep(t.setupSteps[next]))),
+    h("div", { key: "turn", class: "actions turn" }, before ? h("a", { class: "button", href: setupLink(name, before) }, t.back) : name && confirmButton("remove", t.removeStation), next && isNamed && h("a", { class: "button main", href: setupLink(name, next) }, t.nextStep(t.setupSteps[next]))),
+    confirmation("remove", t.removeStationAsk(name), t.removeStation, () => remove(draft)),
   ];
+}
+
+/** @param {import("./setup-draft.js").Draft} draft */
+async function remove(draft) {
+  await call("stations.remove", { station: draft.name, revision: draft.stored.revision });
+  discard(draft);
+  location.hash = "stations";
 }
 
 /** How the draft stands to the line. @param {import("./setup-draft.js").Draft} draft @param {string} step */
 function standing(draft, step) {
   const { name, revision, stored } = draft;
   if (revision === stored.revision || draft.isBusy) return h("p", { key: "standing", class: "small standing" }, isApplied(draft) ? t.noDraft : [t.draftWaits, " ", step !== "review" && h("a", { href: setupLink(name, "review") }, t.setupSteps.review)]);
-  // The review then lists what the draft would take back.
-  const keep = () => edit(Object.assign(draft, { revision: stored.revision }), {});
   return h(
     "div",
     { key: "outdated", class: "notice fields standing", role: "alert" },
     h("p", null, shape("warn"), " ", t.draftOutdated),
-    h("div", { class: "actions" }, h("button", { onclick: () => startFrom(draft, stored.settings ?? {}) }, t.startFromLine), h("button", { class: "quiet", onclick: keep }, t.keepDraft)),
+    h("div", { class: "actions" }, h("button", { onclick: () => startFrom(draft, stored.settings ?? {}) }, t.startFromLine), h("button", { class: "quiet", onclick: () => rebase(draft) }, t.keepDraft)),
   );
 }
 
 /** @param {string} station @param {{name: string, http?: string}[]} hosts */
 function elsewhere(station, hosts) {
   const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: `${location.protocol}//${http}/${setupLink(station)}` }, t.openPage)));
-  return h("div", { class: "empty" }, h("p", null, t.setupElsewhere), links);
+  return h("div", { class: "empty" }, h("p", null, t.setupElsewhere), links, h("p", null, t.runThere), command(hosts.some(({ http }) => http) ? ENGINEER_LOGIN : "lineside config push stations.toml"));
 }

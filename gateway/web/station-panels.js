@@ -1,5 +1,6 @@
 /** The panels of a station's page: the PLC's signals, the image check, and where the time goes. */
 
+import { kindOf } from "./alarms.js";
 import { legend } from "./chart.js";
 import { h } from "./dom.js";
 import { state } from "./widgets.js";
@@ -20,6 +21,12 @@ const WHITE = 255;
 
 /** @param {string} title @param {...import("./dom.js").Child} children */
 const panel = (title, ...children) => h("section", { key: title, class: "panel" }, h("h2", null, title), children);
+
+/** A PLC that is connected may still reject the registers, or write the wrong ones. @param {Station} station */
+export const isPlcWell = ({ plc, problems }) => Boolean(plc?.connected) && !plc.error && problems.every((problem) => kindOf([problem]) !== "plc");
+
+/** @param {Station} station */
+export const plcState = (station) => (isPlcWell(station) ? state("good", t.connected) : state("bad", station.plc.connected ? t.error : t.notConnected));
 
 /** @param {Station} station */
 export function signals({ signals: trace, recipes = {}, camera_triggers }) {

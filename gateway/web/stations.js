@@ -1,22 +1,21 @@
-/** Stations: the list, and each one's page with its live image, its last parts and its signals. */
+/** Stations: the list, and each one's page with its run screen and its details. */
 
-import { kindOf } from "./alarms.js";
+import { alarmOf, kindOf } from "./alarms.js";
 import { h } from "./dom.js";
-import { liveImage } from "./live-image.js";
-import { call, changed, isLoggedIn, may, news } from "./live.js";
-import { loginHint } from "./login.js";
+import { call, changed, isLoggedIn, link, may, mayInfer, news } from "./live.js";
 import { recipeSummary, recipeTitle } from "./recipes.js";
-import { getRecords, partsLink, queryOf, recordingHint, tile, unreachable, verdictTag } from "./records.js";
+import { getRecords, partsLink, queryOf, tile, unreachable, verdictTag } from "./records.js";
 import { expire, resource } from "./resource.js";
+import { runScreen } from "./run-screen.js";
 import { pairLine, standbyPanel } from "./standby.js";
-import { imageCheck, signals, timing } from "./station-panels.js";
-import { facts, formData, state, table, trouble } from "./widgets.js";
-import { exact, number, score, t } from "./words.js";
+import { imageCheck, plcState, signals, timing } from "./station-panels.js";
+import { choice, facts, formData, state, table, trouble } from "./widgets.js";
+import { exact, t } from "./words.js";
 
 /** How often the stations and a station's parts are loaded, in milliseconds. */
-const [EVERY, PARTS_EVERY] = [500, 2000];
+const EVERY = 1000;
 
-const PARTS = 8;
+const PARTS = 6;
 
 /**
  * As `stations.list` has it. One that does not run has only the fields up to `problems`.
@@ -44,23 +43,23 @@ export const setupLink = (name, step, recipe) => `#setup${name && `/${encodeURIC
 /** @param {string} model */
 const modelLink = (model) => (model ? h("a", { href: `#models/${encodeURIComponent(model)}` }, model) : t.noModelRecords);
 
-/** @param {string} name */
-export function view(name) {
+/** @param {string} name @param {Record<string, string>} query */
+export function view(name, query) {
   const list = resource("stations", EVERY, () => call("stations.list"));
   /** @type {Station[]} */
   const all = list.data?.stations ?? [];
   const station = all.find((one) => one.name === name);
-  if (station) return page(station, list);
+  if (station) return page(station, list, ["live", "details"].includes(query.show) ? query.show : "");
   return [
     h("div", { class: "title" }, h("h1", null, t.stations), h("div", { class: "actions" }, h("a", { class: `button${may("stations.manage") ? " main" : ""}`, href: setupLink("") }, t.addStation))),
     trouble(list.error),
     list.data && (name || all.length === 0) && h("div", { class: "empty" }, h("p", null, name ? t.noSuchStation : t.noStations)),
-    all.length > 0 && table(t.stations, [t.station, t.state, t.model, t.machine, t.lastPart], all.map(row)),
+    all.length > 0 && !list.error && table(t.stations, [t.station, t.state, t.model, t.machine, t.lastPart], all.map(row)),
   ];
 }
 
 /** @param {Station} station */
-const health = ({ problems, warnings = [] }) => (problems.length > 0 ? state("bad", t.causes[kindOf(problems)]) : warnings.length > 0 ? state("warn", t.attention) : state("good", t.works));
+const health = ({ problems, warnings = [] }) => (problems.length > 0 ? state(kindOf(problems) === "pending" ? "warn" : "bad", t.causes[kindOf(problems)]) : warnings.length > 0 ? state("warn", t.attention) : state("good", t.works));
 
 /** @param {Station} station */
 const modelsOf = ({ model, recipes = {} }) => [...new Set([model, ...Object.values(recipes)])];
@@ -72,44 +71,51 @@ function row(station) {
   return { key: name, cells };
 }
 
-/** @param {Station} station @param {import("./resource.js").Resource} list */
-function page(station, list) {
-  const { name, running, problems, warnings = [] } = station;
+/** @param {Station} station @param {import("./resource.js").Resource} list @param {string} shown Empty for the last part. */
+function page(station, list, shown) {
+  const { name, problems } = station;
   if (trigger.station !== name) trigger = { station: name };
-  const parts = may("records") ? resource(`last ${name}`, PARTS_EVERY, (signal) => getRecords("", { station: name, limit: PARTS }, signal)) : undefined;
+  // Their verdicts would stand beside the live image.
+  const parts = may("records") && shown !== "live" ? resource(`last ${name}`, EVERY, (signal) => getRecords("", { station: name, limit: PARTS }, signal)) : undefined;
+  const isKnown = !link.lost && !list.error;
+  const fault = problems.length > 0 && kindOf(problems) !== "pending" && alarmOf(name, problems, t);
   return [
     h(
       "div",
       { key: "title", class: "title" },
       h("h1", null, name),
-      health(station),
+      isKnown && health(station),
+      choice(t.station, [["", t.lastPart], ["live", t.liveImage], ["details", t.details]], shown, (show) => location.replace(stationLink(name) + queryOf({ show }))),
       h("div", { class: "actions" }, may("stations.manage") && [h("a", { class: "button", href: setupLink(name) }, t.change), h("a", { class: "button", href: setupLink(name, "history") }, t.history)], station.takes_calls && triggerForm(station, [list, parts])),
     ),
-    trouble(trigger.error ?? list.error),
-    // Below the image, so that it holds still while problems come and go.
-    h("div", { key: "top", class: "station-top" }, running && (may("records") ? liveImage(station) : loginHint(t.liveNeedsLogin)), h("div", { key: "about" }, h("section", { key: "state", class: "panel", "aria-label": t.state }, about(station)), running && timing(station))),
-    problems.length + warnings.length > 0 && h("ul", { key: "problems", class: "panel problems", lang: "en" }, [...problems.map((text) => state("bad", text)), ...warnings.map((text) => state("warn", text))].map((line) => h("li", null, line))),
-    standbyPanel(station, list),
-    running && h("div", { key: "panels", class: "station-panels" }, signals(station), imageCheck(station)),
+    !link.lost && trouble(trigger.error ?? list.error),
+    shown === "details" ? panels(station, list) : [isKnown && fault && h("p", { key: "fault", class: "alarm" }, fault), runScreen(station, { latest: parts?.data?.records[0], isLive: shown === "live", isWell: isKnown && !fault })],
     parts && lastParts(station, parts),
   ];
 }
 
+/** @param {Station} station @param {import("./resource.js").Resource} list */
+function panels(station, list) {
+  const lines = [...station.problems.map((text) => state("bad", text)), ...(station.warnings ?? []).map((text) => state("warn", text))];
+  return [
+    lines.length > 0 && h("ul", { key: "problems", class: "panel problems", lang: "en" }, lines.map((line) => h("li", null, line))),
+    h("section", { key: "state", class: "panel devices", "aria-label": t.state }, about(station)),
+    standbyPanel(station, list),
+    station.running && h("div", { key: "panels", class: "station-panels" }, signals(station), imageCheck(station), timing(station)),
+  ];
+}
+
 /** @param {Station} station */
-function about({ member, model, recipes = {}, recipe_details: details = {}, trigger: kind, camera_triggers, counts, last, camera, plc, missed_defects_unknown }) {
-  /** @param {string} key @param {string} label */
-  const count = (key, label) => h("div", null, h("dt", null, label), h("dd", null, number(counts?.[key] ?? 0)));
+function about(station) {
+  const { member, model, recipes = {}, recipe_details: details = {}, trigger: kind, camera_triggers, last, camera, plc, missed_defects_unknown } = station;
   /** @param {string} key @param {string} name */
   const recipe = (key, name) => [details[key]?.name && `${details[key].name}, `, modelLink(name), details[key] && h("small", { class: "below" }, recipeSummary(details[key]))];
   const recipeList = Object.entries(recipes).map(([key, name]) => h("li", { "aria-current": last && (last.recipe ?? 0) === Number(key) && "true" }, `${key}: `, recipe(key, name)));
   return [
-    h("h2", { class: "outcome" }, last ? [verdictTag(last.result.toLowerCase()), " ", last.part && t.partNamed(last.part)] : t.noPartYet),
-    last && h("p", { class: "small" }, [exact(last.time_ms), typeof last.score === "number" && `${t.score} ${score(last.score)}`, last.error?.name].filter(Boolean).join(" · ")),
     missed_defects_unknown && h("p", { class: "small" }, t.missedDefectsUnknown),
-    counts && h("dl", { class: "figures" }, count("ok", "OK"), count("nok", "NOK"), count("errors", t.errors), count("missed", t.missed)),
     facts(
       camera && [t.camera, [state(camera.up ? "good" : "bad", t.cameraStates[camera.state] ?? camera.state), h("small", { class: "below" }, camera.source)]],
-      plc && [t.plc, [state(plc.connected ? "good" : "bad", plc.connected ? t.connected : t.notConnected), h("small", { class: "below" }, plc.address)]],
+      plc && [t.plc, [plcState(station), h("small", { class: "below" }, plc.address)]],
       recipeList.length > 0 ? [t.recipe, h("ul", { class: "recipes" }, recipeList)] : [t.model, recipe("0", model)],
       [t.triggeredBy, camera_triggers ? t.camera : (t.triggerKinds[kind] ?? kind)],
       [t.machine, member],
@@ -118,17 +124,17 @@ function about({ member, model, recipes = {}, recipe_details: details = {}, trig
 }
 
 /** @param {Station} station @param {import("./resource.js").Resource} parts */
-function lastParts({ name: station, standby }, { data, error }) {
+function lastParts({ name: station, standby, last }, { data, error }) {
   /** @type {import("./records.js").PartRecord[]} */
   const records = data?.records ?? [];
   return h(
     "section",
     { key: "parts", class: "last-parts" },
     h("div", { class: "toolbar" }, h("h2", null, t.lastParts), h("a", { href: partsLink({ station }) }, t.showParts)),
-    trouble(error),
+    !link.lost && trouble(error),
     unreachable(data?.unreachable),
     h("div", { class: "gallery" }, records.map((record) => tile(record, { station }, true, undefined, Boolean(standby)))),
-    data && records.length === 0 && h("div", { class: "empty" }, h("p", null, data.recording ? t.noParts : t.recordingOff), h("details", null, h("summary", null, t.switchRecordingOn), recordingHint())),
+    data && records.length === 0 && h("p", { class: "small" }, data.recording ? (last ? t.noParts : t.noPartYet) : t.stationNotRecorded),
   );
 }
 
@@ -146,5 +152,5 @@ function triggerForm({ name, recipes = {}, recipe_details }, shown) {
   };
   const options = Object.entries(recipes).map(([value, model]) => h("option", { value }, recipeTitle(value, recipe_details?.[value] ?? { model }, true)));
   // As everywhere in the web UI, nothing changes without a login.
-  return isLoggedIn() && h("form", { class: "actions", onsubmit }, options.length > 0 && h("select", { name: "recipe", "aria-label": t.recipe }, options), h("button", { class: "main", "aria-disabled": String(Boolean(trigger.isBusy)) }, t.trigger));
+  return isLoggedIn() && mayInfer() && h("form", { class: "actions", onsubmit }, options.length > 0 && h("select", { name: "recipe", "aria-label": t.recipe }, options), h("button", { class: "main", "aria-disabled": String(Boolean(trigger.isBusy)) }, t.trigger));
 }

@@ -3,6 +3,7 @@
 import { dependents } from "./dependents.js";
 import { h } from "./dom.js";
 import { ROOT, Refused, call, changed, key, news } from "./live.js";
+import { withRetries } from "./retry.js";
 import { stepsOf } from "./tasks.js";
 import { dropArea, focus, formData, state, trouble } from "./widgets.js";
 import { size, t } from "./words.js";
@@ -13,7 +14,7 @@ const MODEL_FILE = /\.(onnx|gguf|wasm)$/i;
 /**
  * `target` is the model on whose page the files were dropped, or empty. `sent` is the share of the bytes while they go.
  * Files that are `settingsOnly` become a new version with the model that serves.
- * @type {{target: string, files?: File[], settingsOnly?: boolean, sent?: number, request?: XMLHttpRequest, error?: unknown,
+ * @type {{target: string, files?: File[], settingsOnly?: boolean, sent?: number, request?: AbortController, error?: unknown,
  *   done?: {name: string, version: string, inherited?: string[]}}}
  */
 let upload = { target: "" };
@@ -77,32 +78,42 @@ function uploadForm(target, files) {
 }
 
 /** @param {string} name @param {File[]} files */
-function send(name, files) {
-  const [own, address] = [upload, location.hash];
-  // Unlike `fetch`, it reports how much was sent.
-  const request = new XMLHttpRequest();
+async function send(name, files) {
+  const [own, address, request] = [upload, location.hash, new AbortController()];
   const query = files.slice(0, own.settingsOnly ? undefined : -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).join("&");
-  request.open("PUT", `${ROOT}/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`);
+  const path = `/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`;
+  Object.assign(own, { request, sent: 0, error: undefined });
+  changed();
+  try {
+    upload = { target: name, done: await withRetries(() => put(path, new Blob(files), own), request.signal) };
+    // A large file takes minutes: who has moved on meanwhile stays there.
+    if (location.hash === address) location.hash = `models/${encodeURIComponent(name)}`;
+  } catch (error) {
+    Object.assign(own, { sent: undefined, error });
+  }
+  changed();
+}
+
+/** Unlike `fetch`, it reports how much was sent. @param {string} path @param {Blob} body @param {typeof upload} own @returns {Promise<any>} */
+function put(path, body, own) {
+  const request = new XMLHttpRequest();
+  request.open("PUT", ROOT + path);
   if (key()) request.setRequestHeader("X-Api-Key", key());
   request.responseType = "json";
   request.upload.onprogress = ({ loaded, total }) => {
     own.sent = loaded / total;
     changed();
   };
-  request.onload = request.onerror = () => {
-    const { status, response } = request;
-    if (status < 200 || status > 299) {
-      Object.assign(own, { sent: undefined, error: new Refused(status ? { ...response, status } : { message: t.uploadBroke }) });
-      return changed();
-    }
-    upload = { target: name, done: response };
-    // A large file takes minutes: who has moved on meanwhile stays there.
-    if (location.hash === address) location.hash = `models/${encodeURIComponent(name)}`;
-    changed();
-  };
-  Object.assign(own, { request, sent: 0, error: undefined });
-  request.send(new Blob(files));
-  changed();
+  own.request?.signal.addEventListener("abort", () => request.abort());
+  return new Promise((resolve, reject) => {
+    request.onloadend = () => {
+      const { status, response } = request;
+      if (status >= 200 && status <= 299) return resolve(response);
+      own.sent = 0;
+      reject(new Refused(status ? { ...response, status } : { message: t.uploadBroke }, request.getResponseHeader("Retry-After")));
+    };
+    request.send(body);
+  });
 }
 
 export function samplesOffer() {

@@ -22,7 +22,7 @@ mod station;
 mod status;
 mod trace;
 
-pub use lineside_station_camera::{Camera, CameraConfig, CameraMode, Frame, TestFailure};
+pub use lineside_station_camera::{Camera, CameraConfig, CameraError, CameraMode, Frame, TestFailure};
 pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 pub use lineside_wire::PART_BYTES_MAX;
 

@@ -2,11 +2,12 @@
 
 import json
 import os
-import signal
+import sqlite3
 import subprocess
+from contextlib import closing
 
 import pytest
-from harness import ROOT, Member, request
+from harness import ROOT, Member, request, run
 from test_backup import IMAGES, MODEL, RECORDING, destroy, inspect, machine, problem, records, secret, spare
 
 pytestmark = pytest.mark.full
@@ -53,6 +54,9 @@ def test_a_damaged_database_and_ca_are_reported_and_keep_their_last_good_copies(
     with machine(tmp_path, "press", RECORDING) as press:
         key = record(press, 3)
         press.command("backup", *nas, "--keep", "1")
+    with closing(sqlite3.connect(press.data_dir / "records/records.db")) as database:
+        # Otherwise its log has every page.
+        database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     overwrite(press.data_dir / "records/records.db", 4096, bytes(1 << 15))
     overwrite(press.data_dir / "ca/registry.json", 0, b"x")
     made = press.run("backup", *nas)
@@ -69,14 +73,15 @@ def test_a_copy_does_not_start_beside_its_original_unless_it_is_forced(tmp_path,
     new = spare(tmp_path)
     with Member(tmp_path) as press:
         if has_survivor:
-            Member(tmp_path, "weld").command("certs", "join", press.command("token", "create")["token"])
+            weld = Member(tmp_path, "weld")
+            weld.join_token = press.command("token", "create")["token"]
+            with weld:
+                press.wait_until(lambda: "weld" in press.run("members").stdout)
         press.command("backup", *nas)
-        assert "the original press is running" in new.run("restore", *nas).stderr and not new.data_dir.exists()
-        assert press.popen
-        press.popen.send_signal(signal.SIGSTOP)
-        new.command("restore", *nas)
-        press.popen.send_signal(signal.SIGCONT)
-        started = new.run(*new.arguments)
+        joined = new.run("restore", *nas, "--join", press.command("token", "create")["token"])
+        assert "the original press is running" in joined.stderr and not new.data_dir.exists()
+        assert "so the copy does not start" in new.run("restore", *nas).stderr
+        started = run(*new.arguments)
         assert started.returncode == 78 and "the original press is running" in started.stderr, started
         assert press.command("keys", "create", "--name", "anna")
         Member(tmp_path, "forced").command("restore", *nas, "--force")

@@ -35,5 +35,5 @@ export async function startPlc(timeoutSeconds = 60) {
     input.log(`${part} ${recipe}`);
     return JSON.parse((await lines.next()).value);
   }
-  return { address, trigger };
+  return { address, trigger, stop: () => plc.kill() };
 }

@@ -52,6 +52,8 @@ test("a third one takes part, and all are on the map", async () => {
 
 test("every view follows every other one", async () => {
   for (const view of ["Overview", "Requests", "Models", "Overview", "Jobs", "Parts", "Keys", "Machines", "Overview"]) {
+    // This cluster has had no job and no part, so these have no tab.
+    if (["Jobs", "Parts"].includes(view)) await go(page, view.toLowerCase());
     await page.getByRole("navigation").getByRole("link", { name: view }).click();
     await page.locator(`main.${view.toLowerCase()}`).waitFor();
   }

@@ -211,7 +211,7 @@ test("a key is shown once, and revoked after a question", async () => {
   const key = await page.locator(".secret pre").innerText();
   const isValid = async () => (await fetch(`${cluster.http("press")}/v2/models`, { headers: { "X-Api-Key": key } })).ok;
   await until("the key works", isValid);
-  await page.getByRole("link", { name: "Jobs" }).click();
+  await page.getByRole("link", { name: "Machines" }).click();
   await page.getByRole("link", { name: "Keys" }).click();
   await button("Revoke camera-7").click();
   assert.equal(await page.locator(".secret").count(), 0);

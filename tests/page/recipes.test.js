@@ -100,7 +100,7 @@ async function changeLine(t) {
     await page.getByLabel("Resolution").selectOption("112");
     assert.equal(await page.getByLabel("Model name").inputValue(), `${STATION}-2`);
     await button(verb).click();
-    await button("Use this model").click({ timeout: TEACHING_MS });
+    await page.getByText("It is in the draft").waitFor({ timeout: TEACHING_MS });
   }
 
   // The line of the first week, by the calls of the wizard: one product, and a PLC that knows no recipes.
@@ -204,7 +204,7 @@ async function changeLine(t) {
 
   // A threshold at which every part passes.
   await page.locator(".recipe select").selectOption("2");
-  await button("The draft's model").click();
+  await page.getByRole("row", { name: `Model ${STATION}-2` }).waitFor();
   await page.getByRole("spinbutton", { name: "Threshold" }).fill("0.999");
   await page.getByRole("spinbutton", { name: "Threshold" }).press("Tab");
   await page.getByRole("row", { name: "Threshold 0.500 0.999" }).waitFor();

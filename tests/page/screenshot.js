@@ -15,7 +15,7 @@ import { ROOT, until } from "./cluster.js";
 
 const { chromium } = createRequire(join(ROOT, "target/page-modules/package.json"))("playwright-core");
 
-const VIEWPORT = { width: 1440, height: 1585 };
+const VIEWPORT = { width: 1440, height: 900 };
 
 const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking", "--disable-component-update"] });
@@ -30,8 +30,8 @@ try {
   await page.goto(link);
   await page.getByRole("button", { name: "Log out" }).waitFor();
   await page.evaluate(() => (location.hash = "stations/tray-check"));
-  await page.locator(".live img").waitFor();
-  await page.locator("a.part.nok").first().waitFor();
+  await page.locator(".judged img").waitFor();
+  await page.locator(".outcome.bad").waitFor();
   await page.waitForFunction(() => [...document.querySelectorAll("a.part")].every((part) => part.querySelector("svg.boxes rect")));
   const input = await page.screenshot();
   writeFileSync(join(ROOT, "docs/page.png"), execFileSync("pngquant", ["--nofs", "--speed", "1", "--strip", "64", "-"], { input }));

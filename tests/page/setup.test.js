@@ -181,7 +181,6 @@ test("teaching survives a closed tab, and its threshold is moved", async () => {
   await page.getByRole("heading", { name: `Parts whose verdict changes: ${moved}` }).waitFor();
   await page.locator(".figures div", { hasText: "Bad parts missed" }).getByText(`${scores.filter((score) => score <= threshold).length} of 5`).waitFor();
   await look("threshold");
-  await button("Use this model").click();
   await page.getByText("It is in the draft, and reaches the line with Apply").waitFor();
   assert.deepEqual((await cluster.call("models.list")).result.models, []);
 });
@@ -253,7 +252,7 @@ test("an operator's key cannot change a station, test a camera or start teaching
 
   const operator = await open(`${cluster.http("press")}/#login=${key}`);
   await go(operator, "stations/cells");
-  await operator.getByRole("img", { name: "Live image" }).waitFor();
+  await operator.locator(".judged img").waitFor();
   assert.equal(await operator.getByRole("link", { name: "Change" }).count(), 0);
   await go(operator, "setup/cells");
   await operator.getByText("lineside login --role engineer").waitFor();
@@ -261,7 +260,7 @@ test("an operator's key cannot change a station, test a camera or start teaching
 });
 
 test("a station is removed", async () => {
-  await go(page, "setup/cells?step=review");
+  await go(page, "setup/cells");
   await button("Remove the station").click();
   await page.getByRole("group").getByRole("button", { name: "Remove the station" }).click();
   await page.getByText("No stations yet").waitFor();

@@ -38,6 +38,12 @@ async function inspect(part, member) {
   await page.locator(".last-parts a.part", { hasText: `${member} #${part}` }).waitFor();
 }
 
+async function seesLiveImage() {
+  await button("Live image").click();
+  await page.getByRole("img", { name: "Live image" }).waitFor();
+  await button("Details").click();
+}
+
 test("an engineer chooses a standby, and sees both blocks of a PLC's registers", async () => {
   await go(page, "setup/belt");
   await page.getByRole("combobox", { name: /^Standby/ }).selectOption("weld");
@@ -51,7 +57,7 @@ test("an engineer chooses a standby, and sees both blocks of a PLC's registers",
   await confirmReview(page);
   await page.locator('button[aria-disabled="false"]', { hasText: "Apply" }).click();
   await until("it is applied", async () => (await cluster.call("stations.list")).result.stations[0].standby?.ready);
-  await go(page, "stations/belt");
+  await go(page, "stations/belt?show=details");
   await shows(/Active\s*press\s*Standby\s*weld\s*ready/);
   await inspect("1", "press");
 });
@@ -66,11 +72,11 @@ test("the keyboard switches to the standby, and the parts of both are one list",
   await inspect("2", "weld");
   assert.equal(await page.locator(".last-parts a.part").count(), 2);
   assert.match(cluster.run("records"), /MEMBER\n.* weld\n.* press$/);
-  await page.getByRole("img", { name: "Live image" }).waitFor();
+  await seesLiveImage();
   await shot(page, "standby-before");
   await go(page, "overview");
   await page.getByRole("article", { name: "belt" }).getByText(/Active: weld · Standby: press\s*ready/).waitFor();
-  await go(page, "stations/belt");
+  await go(page, "stations/belt?show=details");
   await shows(/Active\s*weld/);
 });
 
@@ -81,7 +87,7 @@ test("the standby takes over from a killed member, and the page says what is mis
   await panel.getByRole("row", { name: /weld → press.*did not respond/ }).waitFor();
   await inspect("3", "press");
   await page.getByText("No response from weld: parts recorded there are missing.").waitFor();
-  await page.getByRole("img", { name: "Live image" }).waitFor();
+  await seesLiveImage();
   assert.equal(await button("Switch to weld").count(), 0);
   await shot(page, "standby-after");
   await go(page, "overview");
@@ -94,7 +100,7 @@ test("the panel passes axe and fits a phone, with its question open", async () =
   const key = await keyOf(page);
   for (const locale of IS_FULL ? ["de", "en", "zh"] : ["de"]) {
     const tab = await open(`${cluster.http("press")}/#login=${key}`, { locale, bypassCSP: true, viewport: { width: 320, height: 800 } });
-    await go(tab, "stations/belt");
+    await go(tab, "stations/belt?show=details");
     await tab.locator(".standby button[aria-expanded]").click();
     await tab.locator(".standby summary").click();
     await assertAccessible(tab, locale);
@@ -104,7 +110,7 @@ test("the panel passes axe and fits a phone, with its question open", async () =
 });
 
 test("an engineer confirms that the absent member is disconnected, and it returns as the standby", async () => {
-  await go(page, "stations/belt");
+  await go(page, "stations/belt?show=details");
   await button("Go on without weld").click();
   await button("It is disconnected").click();
   await button("It is disconnected").waitFor({ state: "detached" });

@@ -42,13 +42,17 @@ const inspect = async (part) => (await cluster.call("stations.trigger", { statio
 test("a station's page shows what its camera sees, and inspects a part", async () => {
   await page.getByRole("navigation").getByRole("link", { name: "Stations" }).click();
   await page.getByRole("link", { name: "belt" }).click();
+  await button("Live image").click();
   const live = page.getByRole("img", { name: "Live image" });
   const first = await live.getAttribute("src");
   await until("a later image", async () => (await live.getAttribute("src")) !== first);
   scene = "scratched";
+  await button("Last part").click();
   await button("Trigger").click();
   await page.getByRole("heading", { name: "NOK" }).waitFor();
   await page.locator(".last-parts a.part.nok img").waitFor();
+  await page.locator(".judged rect.bad").first().waitFor();
+  await button("Details").click();
   await page.locator(".measure", { hasText: /Sharpness\s*[\d.]+Limit/ }).waitFor();
   // The values are those of the whole image, as the limits are, and not those of a crop.
   assert.equal(await page.locator(".measure .state.good").count(), 3);
@@ -135,7 +139,7 @@ test("a PLC's signals are shown by name, and the station's views pass axe and fi
   push(station("plc", 'trigger = { kind = "modbus-server", listen = "127.0.0.1:0", allow = ["127.0.0.1"] }'));
   const key = await keyOf(page);
   const tab = await open(`${cluster.http("press")}/#login=${key}`, { colorScheme: "dark", locale: "de", bypassCSP: true, viewport: { width: 320, height: 800 } });
-  for (const [view, ready] of [["overview", ".verdict.bad details"], ["stations", "tbody tr + tr"], ["stations/belt", ".live img"], ["stations/plc", ".signals dt:has-text('Quittung')"]]) {
+  for (const [view, ready] of [["overview", ".verdict.bad details"], ["stations", "tbody tr + tr"], ["stations/belt", ".judged img"], ["stations/plc?show=details", ".signals dt:has-text('Quittung')"]]) {
     await go(tab, view);
     await tab.locator(ready).first().waitFor();
     await assertAccessible(tab, view);

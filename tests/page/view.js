@@ -27,8 +27,8 @@ try {
   await page.evaluate((hash) => (location.hash = hash), view);
   const wanted = page.getByText(text).filter({ visible: true }).first();
   await wanted.waitFor();
-  // A live image is at most a share of the window's height.
-  const height = await page.evaluate(() => Math.min(document.documentElement.scrollHeight, 900));
+  // A station's image takes the height that the window has left.
+  const height = await page.evaluate(() => (document.querySelector(".run") ? 800 : Math.min(document.documentElement.scrollHeight, 900)));
   await page.setViewportSize({ width: WIDTH, height });
   await page.waitForFunction(() => [...document.images].every((image) => image.complete || image.loading === "lazy"));
   await wanted.waitFor();

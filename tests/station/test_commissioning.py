@@ -140,6 +140,27 @@ def test_a_password_goes_to_the_station_s_member_alone_and_stays_with_its_addres
     line.wait_until(lambda: not line.station("locked"))
 
 
+def test_a_changed_password_is_used_at_once_and_a_deleted_one_is_not_called_stored(engineer, line, web):
+    def stored():
+        return engineer.call("stations.settings", station="typo")
+
+    settings = table("typo", web.url("snapshot", "typo"), camera_user=USER)
+    engineer.apply(settings, password=PASSWORD)
+    assert line.inspect("typo") == Part(0).verdict
+    engineer.apply(settings, password="mistyped")
+    line.wait_until(lambda: "rejects the login" in str(line.station("typo")["problems"]))
+
+    engineer.call("stations.remove", station="typo", revision=stored()["revision"])
+    line.wait_until(lambda: not line.station("typo"))
+    assert "its camera's password was deleted" in line.run("config", "undo").stderr
+    line.wait_until(lambda: stored()["settings"] and not stored()["has_password"])
+    assert b"camera_no_password" in engineer.test(settings).body
+    engineer.apply(settings, password=PASSWORD)
+    line.wait_until(lambda: stored()["has_password"])
+    engineer.call("stations.remove", station="typo", revision=stored()["revision"])
+    line.wait_until(lambda: not line.station("typo"))
+
+
 def test_a_camera_s_own_certificate_is_trusted_once_it_is_given(engineer, line, tmp_path):
     tls, (own, key) = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate(tmp_path)
     tls.load_cert_chain(own, key)

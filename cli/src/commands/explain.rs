@@ -40,7 +40,7 @@ struct Row {
 }
 
 /// What only the gateway says, about requests that no node has seen.
-const OF_THE_GATEWAY: [(&str, u16, &str, &str); 34] = [
+const OF_THE_GATEWAY: [(&str, u16, &str, &str); 36] = [
     (
         "UNAUTHENTICATED",
         401,
@@ -147,6 +147,13 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 34] = [
         502,
         "the tested camera's certificate is not trusted",
         "add the camera's certificate, or that of its CA, to the station",
+    ),
+    ("CAMERA_NO_PASSWORD", 502, "the tested camera's machine lacks its password", "enter the password again"),
+    (
+        "CAMERA_CLOCK",
+        502,
+        "the tested camera's clock runs at the wrong speed",
+        "set `camera_trigger` to `software`, or to an input line",
     ),
     ("CAMERA_REDIRECT", 502, "the tested camera redirects to another address", "enter that address instead"),
     (

@@ -52,8 +52,8 @@ pub(crate) struct CreateArgs {
     /// models.get]
     #[arg(long, value_name = "METHOD", value_parser = known_method)]
     method: Vec<String>,
-    /// A predefined set of methods: client runs models, operator uses the web UI, engineer also changes stations
-    /// [default: client]
+    /// A predefined set of methods: client runs models, viewer watches stations, operator uses the web UI, engineer
+    /// also changes stations [default: client]
     #[arg(long, value_name = "ROLE", value_parser = role, conflicts_with = "method")]
     role: Option<AccessRole>,
     /// When it expires: 12h, 90d or never [default: 365d]
@@ -372,9 +372,10 @@ fn known_method(text: &str) -> Result<String, String> {
 fn role(text: &str) -> Result<AccessRole, &'static str> {
     match text {
         "client" => Ok(AccessRole::Client),
+        "viewer" => Ok(AccessRole::Viewer),
         "operator" => Ok(AccessRole::Operator),
         "engineer" => Ok(AccessRole::Engineer),
-        _ => Err("expected client, operator or engineer"),
+        _ => Err("expected client, viewer, operator or engineer"),
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct LoginArgs {
     /// Who logs in; shown in the log, with corrections and in the history of settings [default: the role]
     #[arg(long)]
     name: Option<String>,
-    /// What the login may do: an engineer also adds and changes stations
+    /// What the login may do: a viewer changes nothing, and an engineer also adds and changes stations
     #[arg(long, value_enum, default_value_t = LoginRole::Operator)]
     role: LoginRole,
     /// A file with the CA key's passphrase, so that the login can change stations, and create API keys that outlast it
@@ -47,6 +47,7 @@ pub(crate) struct LoginArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LoginRole {
+    Viewer,
     Operator,
     Engineer,
 }
@@ -66,6 +67,7 @@ impl LoginArgs {
         let source = PassphraseArgs { passphrase_file: self.passphrase_file };
         let passphrase = is_given.then(|| source.present(&ready.config)).transpose()?;
         let role = match self.role {
+            LoginRole::Viewer => AccessRole::Viewer,
             LoginRole::Operator => AccessRole::Operator,
             LoginRole::Engineer => AccessRole::Engineer,
         };
@@ -142,8 +144,9 @@ fn base_url(http: SocketAddr, tls: Tls) -> String {
 
 fn advice(http: SocketAddr, tls: Tls, role: &str, data_dir_flag: &str) -> String {
     let (minutes, hours) = (CODE_LIFETIME.as_secs() / 60, SESSION_LIFETIME.as_secs() / 3600);
+    let article = if role == "viewer" { "a" } else { "an" };
     let mut lines = vec![format!(
-        "\nOpen it within {minutes} minutes. It works once, and logs an {role} in for {hours} hours."
+        "\nOpen it within {minutes} minutes. It works once, and logs {article} {role} in for {hours} hours."
     )];
     if http.ip().is_loopback() {
         let port = http.port();

@@ -29,6 +29,9 @@ const DIRECTORY: &str = "commissioning";
 pub(super) const WORK: &str = "work";
 const TAUGHT: &str = "taught";
 const RUNNING: &str = "running";
+
+/// Beside the version of a result: what it was taught with.
+const OPTIONS: &str = "options.json";
 const RECORDS: &str = "records.json";
 
 /// Most records that are remembered as added, the newest, and the most bytes of their file.
@@ -194,9 +197,17 @@ impl ImageSet {
     }
 
     /// Makes the result of a run the last one.
-    pub(super) fn keep_work(&self) -> io::Result<()> {
+    pub(super) fn keep_work(&self, model: &ModelName, options: &serde_json::Value) -> io::Result<()> {
+        let file = self.directory.join(WORK).join(model.as_str()).join(OPTIONS);
+        disk::write_whole(&file, options.to_string().as_bytes(), disk::SECRET_MODE)?;
         remove(&self.directory.join(TAUGHT))?;
         disk::rename(&self.directory.join(WORK), &self.directory.join(TAUGHT))
+    }
+
+    /// The options of the last result. One of 0.5.0 has none.
+    pub(super) fn options(&self) -> Option<serde_json::Value> {
+        let (_, folder) = self.taught().ok()??;
+        serde_json::from_slice(&fs::read(folder.with_file_name(OPTIONS)).ok()?).ok()
     }
 
     /// The name and the directory of the last taught model.

@@ -20,6 +20,7 @@ use lineside_member_config::{
     station_history::{self, Change},
 };
 use lineside_member_control::models::lacks_version;
+use lineside_member_serving::stations::cameras::is_password_missing;
 use lineside_node::Sha256;
 use lineside_station::{Recipe, StationConfig};
 use lineside_teach::THRESHOLD;
@@ -66,6 +67,14 @@ impl Commissioner {
                 json!(recipe.threshold.or(model.as_ref().and_then(super::models::threshold)));
             line.insert(number, fields);
         }
+        // The table only names the file, which an undo does not bring back.
+        if settings["has_password"] == true
+            && let Some(row) = self.row(name).await
+        {
+            let problems =
+                row["problems"].as_array().into_iter().flatten().chain([&row["standby"]["reason"]]);
+            settings["has_password"] = (!problems.filter_map(Value::as_str).any(is_password_missing)).into();
+        }
         settings["line"] = json!(line);
         settings["kept"] = json!({"ok_image_share": config.records.ok_image_share, "ok_images_kept": station.ok_images_kept});
         Ok(settings)
@@ -82,7 +91,7 @@ impl Commissioner {
         let examined = Box::pin(self.examine(&change, engineer)).await?;
         let Examined { checked: Checked { draft, previous, .. }, plan, pairs, blockers } = &examined;
         if change.fresh {
-            self.replays.forget_camera_tests();
+            self.replays.forget_camera_test(&camera_id(&change));
         }
         // What is blocked lacks a model to compare.
         let (name, pairs) = (&draft.config.name, if blockers.is_empty() { pairs.as_slice() } else { &[] });
@@ -267,9 +276,7 @@ impl Commissioner {
 
     /// Tests a camera once, however often a review is polled: a camera locks a login after a few wrong passwords.
     async fn try_camera(&self, change: StationChange, engineer: &Engineer) -> Value {
-        let mut camera = change.settings.clone();
-        camera.retain(|key, _| key.starts_with("camera") || key == "member");
-        let id = Sha256::of(json!([camera, change.password, change.certificate]).to_string().as_bytes());
+        let id = camera_id(&change);
         if let Some(result) = self.replays.camera_test(&id) {
             return result;
         }
@@ -358,6 +365,13 @@ fn lags(row: &Value, plan: &Plan, line: &BTreeMap<u16, Recipe>) -> bool {
             && plan.taught.values().any(|taught| recipe["model"] == taught.model.as_str())
             && line.values().all(|own| recipe["revision"] != own.revision())
     })
+}
+
+/// A hash of the camera's settings and secrets.
+fn camera_id(change: &StationChange) -> String {
+    let mut camera = change.settings.clone();
+    camera.retain(|key, _| key.starts_with("camera") || key == "member");
+    Sha256::of(json!([camera, change.password, change.certificate]).to_string().as_bytes())
 }
 
 fn has_new_camera(change: &StationChange, previous: Option<&Keys>) -> bool {

@@ -1,7 +1,6 @@
-//! Runs the replays of reviews, one at a time, and keeps the last of each station, and the last tests of cameras.
+//! Runs the replays of reviews, one at a time, and keeps the last of each draft, and the last tests of cameras.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -23,6 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 /// How long one counts. The line goes on, and brings other parts.
 const LIFETIME: Duration = Duration::from_secs(1800);
 
+/// Most drafts whose replays wait or are kept.
+const JOBS_MAX: usize = 16;
+
 /// Most tests of cameras that are kept, and for how long.
 const CAMERA_TESTS_MAX: usize = 32;
 const CAMERA_TEST_LIFETIME: Duration = Duration::from_secs(300);
@@ -31,8 +33,8 @@ const CAMERA_TEST_LIFETIME: Duration = Duration::from_secs(300);
 pub(super) type Outcome = Arc<Result<Vec<Replay>, String>>;
 
 pub(super) struct Replays {
-    /// By station. Only one that exists has pairs.
-    jobs: Mutex<BTreeMap<String, Job>>,
+    /// One for each draft. The one that was asked for last is at the end.
+    jobs: Mutex<Vec<Job>>,
     started: Notify,
     /// Oldest first, each with a hash of the camera's settings and secrets.
     camera_tests: Mutex<Vec<(String, Instant, Value)>>,
@@ -41,10 +43,23 @@ pub(super) struct Replays {
 }
 
 struct Job {
+    station: String,
     pairs: Vec<Pair>,
     since: Instant,
     state: Result<Outcome, Progress>,
     cancel: CancellationToken,
+}
+
+impl Job {
+    fn is_of(&self, station: &str, pairs: &[Pair]) -> bool {
+        self.station == station && self.pairs == pairs
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.cancel.cancel();
+    }
 }
 
 impl Default for Replays {
@@ -64,20 +79,32 @@ impl Replays {
         if pairs.is_empty() {
             return Some(Ok(Arc::new(Ok(Vec::new()))));
         }
-        let jobs = self.jobs();
-        let job = jobs.get(station).filter(|job| job.pairs == pairs && job.since.elapsed() < LIFETIME)?;
-        Some(job.state.clone())
+        let mut jobs = self.jobs();
+        let at = jobs.iter().position(|job| job.is_of(station, pairs) && job.since.elapsed() < LIFETIME)?;
+        jobs[at..].rotate_left(1);
+        jobs.last().map(|job| job.state.clone())
     }
 
-    /// Begins a replay in place of the station's last one.
+    /// Begins a replay in place of the draft's last one, unless that is still under way.
     pub(super) fn start(&self, station: &str, pairs: &[Pair]) {
         let mut jobs = self.jobs();
-        jobs.retain(|_, job| job.since.elapsed() < LIFETIME);
-        let (state, cancel) = (Err(Progress::default()), CancellationToken::new());
-        let job = Job { pairs: pairs.to_vec(), since: Instant::now(), state, cancel };
-        if let Some(earlier) = jobs.insert(station.to_owned(), job) {
-            earlier.cancel.cancel();
+        jobs.retain(|job| {
+            job.since.elapsed() < LIFETIME && !(job.is_of(station, pairs) && job.state.is_ok())
+        });
+        if jobs.iter().any(|job| job.is_of(station, pairs)) {
+            return;
         }
+        if jobs.len() == JOBS_MAX {
+            jobs.remove(0);
+        }
+        let (state, cancel) = (Err(Progress::default()), CancellationToken::new());
+        jobs.push(Job {
+            station: station.to_owned(),
+            pairs: pairs.to_vec(),
+            since: Instant::now(),
+            state,
+            cancel,
+        });
         self.started.notify_one();
     }
 
@@ -96,8 +123,8 @@ impl Replays {
         tests.push((id, Instant::now(), result));
     }
 
-    pub(super) fn forget_camera_tests(&self) {
-        self.camera_tests().clear();
+    pub(super) fn forget_camera_test(&self, id: &str) {
+        self.camera_tests().retain(|(own, ..)| own != id);
     }
 
     fn camera_tests(&self) -> MutexGuard<'_, Vec<(String, Instant, Value)>> {
@@ -111,9 +138,12 @@ impl Replays {
                 self.started.notified().await;
                 continue;
             };
-            let (order, config) = (Order::Compare { station: station.clone(), pairs }, directory.config());
+            let (order, config) =
+                (Order::Compare { station: station.clone(), pairs: pairs.clone() }, directory.config());
             let set = |state: Result<Outcome, Progress>| {
-                if let Some(job) = self.jobs().get_mut(&station).filter(|_| !cancel.is_cancelled()) {
+                if let Some(job) =
+                    self.jobs().iter_mut().find(|job| job.is_of(&station, &pairs) && !cancel.is_cancelled())
+                {
                     job.state = state;
                 }
             };
@@ -132,12 +162,38 @@ impl Replays {
 
     fn next(&self) -> Option<(String, Vec<Pair>, CancellationToken)> {
         let jobs = self.jobs();
-        let (station, job) =
-            jobs.iter().filter(|(_, job)| job.state.is_err()).min_by_key(|(_, job)| job.since)?;
-        Some((station.clone(), job.pairs.clone(), job.cancel.clone()))
+        // A draft that was left goes behind those that somebody waits for.
+        let job = jobs.iter().rfind(|job| job.state.is_err())?;
+        Some((job.station.clone(), job.pairs.clone(), job.cancel.clone()))
     }
 
-    fn jobs(&self) -> MutexGuard<'_, BTreeMap<String, Job>> {
+    fn jobs(&self) -> MutexGuard<'_, Vec<Job>> {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_teach_engine::replay::Setup;
+
+    use super::*;
+
+    fn draft(version: usize) -> [Pair; 1] {
+        let setup =
+            || Setup { model: "m".to_owned(), version: Some(version as u64), taught: None, region: None };
+        [Pair { numbers: [0, 0], setups: [setup(), setup()] }]
+    }
+
+    #[test]
+    fn drafts_of_one_station_keep_their_replays_up_to_the_limit() {
+        let replays = Replays::default();
+        replays.start("s", &draft(0));
+        let (.., first) = replays.next().unwrap();
+        for version in 0..=JOBS_MAX {
+            replays.start("s", &draft(version));
+            assert!(replays.find("s", &draft(0)).is_some());
+        }
+        assert!(!first.is_cancelled());
+        assert_eq!([1, 2].map(|version| replays.find("s", &draft(version)).is_some()), [false, true]);
     }
 }

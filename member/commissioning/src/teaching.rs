@@ -82,7 +82,12 @@ impl Teaching {
         child::teach(job, &self.directory.config(), report)
             .await
             .map_err(|error| rejected(error.to_string()))?;
-        self.with(&job.of, ImageSet::keep_work).await
+        let Job { model, size, switches: Switches { surface, colour, presence }, keep_odd, .. } = job.clone();
+        let options = json!({
+            "size": size, "surface": surface, "colour": colour, "presence": presence, "keep_odd": keep_odd,
+            "ended_ms": lineside_wire::wall_clock().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis(),
+        });
+        self.with(&job.of, move |set| set.keep_work(&model, &options)).await
     }
 
     pub(super) async fn start(&self, params: TeachParams, engineer: &Engineer) -> Result<(), Fault> {
@@ -163,10 +168,10 @@ impl Teaching {
                 .taught()?
                 .map(|(model, folder)| summary(model.as_str(), &folder.join(REPORT_JSON)))
                 .transpose()?;
-            Ok((images, taught, set.records()?, set.has_open_run()?))
+            Ok((images, taught, set.options(), set.records()?, set.has_open_run()?))
         };
         let was_idle = self.check_idle(of).is_ok();
-        let (images, taught, records, has_open_run) = self.with(of, read).await?;
+        let (images, taught, options, records, has_open_run) = self.with(of, read).await?;
         let is_interrupted = has_open_run && was_idle && self.check_idle(of).is_ok();
         let mut unassigned = 0;
         if of.recipe > 0 {
@@ -174,7 +179,7 @@ impl Teaching {
         }
         let elsewhere = Box::pin(self.directory.images_elsewhere(of)).await;
         Ok(json!({
-            "elsewhere": elsewhere,
+            "elsewhere": elsewhere, "options": options,
             "images": images, "running": running, "error": error, "taught": taught, "backbone_url": Backbone::url(),
             "interrupted": is_interrupted, "records": records, "unassigned": unassigned,
         }))

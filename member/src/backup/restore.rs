@@ -186,9 +186,9 @@ impl Restore {
     /// Gives the member a new identity, and puts its files in place. Must not be called inside a runtime.
     ///
     /// # Errors
-    /// The original is running, there is no new identity, or the disk refuses.
+    /// A join would revoke the running original, there is no new identity, or the disk refuses.
     pub fn finish(mut self, options: &ReplaceOptions<'_>) -> Result<Restored, MemberError> {
-        let notes = self.adapt().or_fail(FailureKind::Failed, NOTHING_RESTORED, "check the disk")?;
+        let mut notes = self.adapt().or_fail(FailureKind::Failed, NOTHING_RESTORED, "check the disk")?;
         // A member may have come and gone before the lock was taken.
         if !is_free(&self.config.data_dir().join(IDENTITY_DIRECTORY)) {
             let why = "the data directory has got an identity meanwhile";
@@ -205,7 +205,10 @@ impl Restore {
         kept.or_fail(FailureKind::Failed, NOTHING_RESTORED, "")?;
         let identity = replace_identity(&self.config, self.staged.path(), &self.summary.name, options)?;
         if let Some(original) = self.original.as_ref().filter(|_| options.token.is_none()) {
-            self.check_original()?;
+            let running = self.check_original().err();
+            notes.extend(
+                running.map(|error| format!("{}, so the copy does not start: {}", error.why, error.remedy)),
+            );
             original.write(self.staged.path()).or_fail(
                 FailureKind::Failed,
                 NOTHING_RESTORED,

@@ -26,7 +26,7 @@ use crate::{
     web,
 };
 
-/// Time between two looks at the password file after a rejected login.
+/// Time between two looks at the password file.
 const PASSWORD_POLL: Duration = Duration::from_secs(1);
 
 /// Runs until the sender of `stopped` is dropped.
@@ -52,7 +52,16 @@ async fn supervise(config: &CameraConfig, shared: &Shared) {
     let mut backoff = Backoff::default();
     loop {
         let (before, written, begun) = (shared.health(), password_written(config), Instant::now());
-        let Err(error) = read(config, shared).await;
+        let Err(error) = tokio::select! {
+            // First, so that it starts from a password that is no newer than the connection's.
+            biased;
+            () = password_changed(config) => {
+                shared.fail(CameraError::Starting);
+                shared.feed().watchdog = Watchdog::default();
+                continue;
+            }
+            ended = read(config, shared) => ended,
+        };
         let after = shared.health();
         if after.frames > before.frames {
             backoff.succeed();
@@ -80,6 +89,19 @@ async fn supervise(config: &CameraConfig, shared: &Shared) {
             }
         }
         shared.feed().restarts += 1;
+    }
+}
+
+/// Ends when the file holds another password. An open connection would hide a wrong one until the next restart.
+async fn password_changed(config: &CameraConfig) {
+    let Some(file) = &config.password_file else { return std::future::pending().await };
+    let read = || lineside_disk::secret::read(file).ok();
+    let used = read();
+    loop {
+        sleep(PASSWORD_POLL).await;
+        if read().is_some_and(|now| Some(now) != used) {
+            return;
+        }
     }
 }
 

@@ -23,8 +23,8 @@ pub enum CameraError {
     Incomplete(String),
     /// The video's frames arrive later and later after their timestamps.
     #[error(
-        "the camera's video lags behind its timestamps: lower its resolution or frame rate, or use a faster machine \
-         or network"
+        "the camera's video lags behind its timestamps: lower its resolution or frame rate, use a faster machine or \
+         network, or check the camera's clock"
     )]
     Lagging,
     /// No image arrives, or those that do may be old.
@@ -41,6 +41,10 @@ pub enum CameraError {
 }
 
 impl CameraError {
+    /// The text of [`Self::Down`] for a camera in free run whose timestamps do not keep pace with time.
+    pub const WRONG_CLOCK: &'static str = "its clock runs at the wrong speed, so the age of a frame is unknown: set \
+        camera_trigger to \"software\", or to an input line";
+
     /// A stable word for JSON and metrics.
     #[must_use]
     pub fn code(&self) -> &'static str {

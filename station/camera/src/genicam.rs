@@ -130,7 +130,7 @@ impl Session<'_> {
                 continue;
             };
             match stream.judge(timestamp, frame.arrived) {
-                Err(_) if stream.video.needs_restart() => return Err(CameraError::Lagging),
+                Err(error) if stream.video.needs_restart() => return Err(error),
                 Err(error) => self.shared.update(|feed| feed.drop_frame(error)),
                 Ok(arrived) => {
                     if !self.shared.update(|feed| feed.publish(Frame { arrived, ..frame })) {

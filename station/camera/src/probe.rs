@@ -47,7 +47,9 @@ pub enum TestFailure {
 }
 
 /// Words of this crate's messages, and what they mean.
-const MARKS: [(&str, TestFailure); 9] = [
+const MARKS: [(&str, TestFailure); 11] = [
+    (CameraError::WRONG_CLOCK, TestFailure::NoImage),
+    ("camera_password_file", TestFailure::Login),
     ("set camera_user", TestFailure::Login),
     ("Digest authentication", TestFailure::Login),
     ("certificate", TestFailure::Certificate),

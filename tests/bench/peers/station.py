@@ -29,7 +29,7 @@ PAUSE_S = 0.06
 # Above every counter, so that a part's number is found in the messages.
 FIRST_NUMBER = 20_000
 SENSOR = (2448, 2048)
-# The web UI's pause between two live images.
+# As five open pages ask for live images.
 LIVE_PAUSE_S = 0.2
 # The offset at which the PLC selects a block.
 SELECTED = 4

@@ -16,7 +16,7 @@ use crate::{
         drain::Operator,
         passphrase::PassphraseArgs,
     },
-    config::{REPLACES_ALL, history, merge::entries, station_history},
+    config::{REPLACES_ALL, draft, history, merge::entries, station_history},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress, Table},
 };
@@ -139,7 +139,29 @@ async fn undo(
             printable(&line)
         ));
     }
+    for (station, secret) in deleted_secrets(&last, &revisions) {
+        output::note(format_args!(
+            "warning: station {}: if its camera's {secret} was deleted with that revision, enter it again in the web UI",
+            printable(&station)
+        ));
+    }
     if only_checks { Ok(planned) } else { push(client, rows, to, &text, false, &mut progress).await }
+}
+
+/// The stations whose secrets the `last` revision stopped using. The web UI deletes those.
+fn deleted_secrets(last: &SettingsRevision, all: &[SettingsRevision]) -> Vec<(String, &'static str)> {
+    let mut found = Vec::new();
+    for name in entries(&last.text).keys().filter_map(|key| key.strip_prefix("stations.")) {
+        let history = station_history::of(all, name);
+        let files =
+            |at: usize| history.get(at).and_then(|it| it.keys.as_ref()).map(draft::files).unwrap_or_default();
+        for (file, secret) in files(1).into_iter().zip(["password", "certificate"]) {
+            if file.as_deref().is_some_and(draft::is_own_file) && !files(0).contains(&file) {
+                found.push((name.to_owned(), secret));
+            }
+        }
+    }
+    found
 }
 
 /// What the `last` of all revisions has changed. Only a station's values are named: others may be secrets.

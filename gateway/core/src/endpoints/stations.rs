@@ -124,8 +124,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     )
     .says(
         "Get a record's heat map",
-        "Where the version that judged the part finds a defect. It makes no record, and also needs the right to use \
-         that model.",
+        "Where the version that judged the part finds a defect. It makes no record, and also needs the right to see \
+         or use that model.",
     )
     .needs(Permission::Records)
     .gives(&[(JSON, "RecordHeatmap")])

@@ -29,9 +29,11 @@ const BACKBONE_BYTES_MAX: usize = 96 << 20;
 const BACKBONE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The codes of a camera's failures. A member of a later release may know more.
-const CAMERA_CODES: [&str; 9] = [
+const CAMERA_CODES: [&str; 11] = [
     "CAMERA_UNREACHABLE",
     "CAMERA_LOGIN",
+    "CAMERA_NO_PASSWORD",
+    "CAMERA_CLOCK",
     "CAMERA_CERTIFICATE",
     "CAMERA_REDIRECT",
     "CAMERA_NOT_AN_IMAGE",
@@ -118,7 +120,10 @@ pub fn answer<'a>(
                 let id = id.ok_or_else(|| rejection(unknown_record()))?;
                 let records = shard.record_service(ctx.caller);
                 let (record, image) = records.image(id, deadline).await.map_err(rejection)?;
-                shard.shared.auth.may(ctx.caller, Permission::Infer, Some(&record.model))?;
+                // A viewer may not run models, but this run has no input of the caller's.
+                if !shard.shared.auth.allows(ctx.caller, Permission::Models, Some(&record.model)) {
+                    shard.shared.auth.may(ctx.caller, Permission::Infer, Some(&record.model))?;
+                }
                 let mut response = HttpResponse::json(StatusCode::OK, &backend.heatmap(record, image).await?);
                 response.headers.extend([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))]);
                 Ok(response)

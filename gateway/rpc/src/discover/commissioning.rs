@@ -81,6 +81,7 @@ pub(super) fn schemas() -> Value {
                 "changes": or_null("object", "How it differs from the serving version, as in report.json."),
             }},
             "backbone_url": text, "interrupted": flag, "records": schema("Object"), "unassigned": count,
+            "options": or_null("object", "Those of teaching.start that gave the last result, and when it ended."),
             "elsewhere": {"type": "array", "items": schema("Object")},
         })),
         "Published": object(&["model", "version"], &json!({"model": schema("ModelName"), "version": schema("ModelVersion")})),

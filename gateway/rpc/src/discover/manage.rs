@@ -35,6 +35,7 @@ pub(super) fn schemas() -> Value {
             "id": text, "name": text, "models": texts, "methods": texts, "created": seconds, "expires": seconds,
             "rate": or_null("integer"), "burst": or_null("integer"),
             "state": one_of(&["live", "expired", "revoked"]), "local_only": flag, "revocable": flag,
+            "why_not_revocable": or_null("string"), "role": or_null("string"),
         })),
         "NewKey": object(&["key", "id", "name", "models", "methods", "expires"], &json!({
             "key": {"type": "string", "description": "The whole key. It is returned only this once."},

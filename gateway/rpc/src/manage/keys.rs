@@ -46,7 +46,11 @@ pub(super) async fn list(shard: &Shard, caller: &Caller) -> Result<Value, Fault>
         let mut key = json!(row);
         key["methods"] = methods;
         key["local_only"] = local_only.into();
-        key["revocable"] = (row.state != ApiKeyState::Revoked && bounds.may_revoke(row).is_ok()).into();
+        let rights = Vec::from_iter(row.methods.iter().filter(|it| *it != API_KEY_LOCAL_ONLY).cloned());
+        key["role"] = json!(AccessRole::of(&rights));
+        let obstacle = bounds.may_revoke(row).err();
+        key["revocable"] = (row.state != ApiKeyState::Revoked && obstacle.is_none()).into();
+        key["why_not_revocable"] = obstacle.into();
         key
     };
     Ok(json!({"keys": rows.iter().filter(|row| bounds.sees(row)).map(listed).collect::<Vec<_>>()}))

@@ -3,7 +3,6 @@
 //! A tested camera stays open for a few seconds, since a stream takes that long to start and aiming needs many images.
 
 use std::{
-    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -16,7 +15,7 @@ use lineside_disk::{self as disk, FileWorker};
 use lineside_gateway::commissioning::{CameraFailure, Secret};
 use lineside_member_config::{SECRETS_DIRECTORY, draft, load_pushed};
 use lineside_mesh::{Incoming, Served};
-use lineside_station::{Camera, CameraConfig, CameraMode, StationConfig, TestFailure};
+use lineside_station::{Camera, CameraConfig, CameraError, CameraMode, StationConfig, TestFailure};
 use lineside_wire::{Fault, FaultCode, PayloadBuilder, decode_part};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,6 +29,9 @@ use super::Directory;
 
 /// How long a tested camera stays open after its last test.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// After this long without a test, a draft no longer looks at its camera.
+const WATCHED_FOR: Duration = Duration::from_secs(3);
 
 /// Most cameras that are open for tests. Each has a thread, and perhaps a decoder.
 const PREVIEWS_MAX: usize = 4;
@@ -58,20 +60,27 @@ pub struct Response {
     pub failure: Option<CameraFailure>,
 }
 
-/// The cameras that are open for tests, by station.
+/// The cameras that are open for tests, one for each draft's settings.
 pub(super) struct Cameras {
-    previews: Mutex<BTreeMap<String, Preview>>,
+    previews: Mutex<Vec<Preview>>,
     /// One test at a time opens a camera.
     turn: Semaphore,
     files: FileWorker,
 }
 
 struct Preview {
+    station: String,
     settings: (CameraConfig, [Option<Secret>; 2]),
     camera: Camera,
     used: Instant,
     /// Dropped last, when the camera no longer reads them.
     _files: TestFiles,
+}
+
+impl Preview {
+    fn is_of(&self, station: &StationConfig) -> bool {
+        self.station == station.name || self.settings.0.url == station.camera.url
+    }
 }
 
 struct TestFiles(Vec<PathBuf>);
@@ -118,11 +127,7 @@ impl Directory {
                     || Fault::new(FaultCode::InvalidParams, "the station's member cannot use these settings");
                 match self.test(station.ok_or_else(invalid)?, secrets, &config.data_dir()).await? {
                     Ok(image) => image,
-                    Err(failure) => {
-                        let failure =
-                            CameraFailure { code: failure.code().to_owned(), message: failure.to_string() };
-                        return Ok((Response { failure: Some(failure) }, Bytes::new()));
-                    }
+                    Err(failure) => return Ok((Response { failure: Some(failure) }, Bytes::new())),
                 }
             }
         };
@@ -134,7 +139,8 @@ impl Directory {
         station: StationConfig,
         secrets: [Option<Secret>; 2],
         data_dir: &Path,
-    ) -> Result<Result<Bytes, TestFailure>, Fault> {
+    ) -> Result<Result<Bytes, CameraFailure>, Fault> {
+        let mut problems = Vec::new();
         let handles = Vec::from_iter(self.stations().values().map(|local| local.handle.clone()));
         let same_address =
             Vec::from_iter(handles.iter().filter(|handle| handle.config().camera.url == station.camera.url));
@@ -143,20 +149,42 @@ impl Directory {
             .find(|handle| handle.config().camera == station.camera && secrets == [None, None]);
         let frame = match running {
             Some(handle) => {
-                self.cameras.release(&station).await;
-                handle.test_camera().await
+                self.cameras.make_room(&station).await;
+                handle.test_camera().await.inspect_err(|_| problems = handle.status().problems)
             }
             None if !same_address.is_empty() && station.camera.is_exclusive() => Err(TestFailure::InUse),
             None => {
                 let may_ask = station.camera.mode == CameraMode::Continuous;
                 match self.cameras.open(station, secrets, data_dir).await? {
-                    Some(camera) => camera.test(may_ask).await,
+                    Some(camera) => camera.test(may_ask).await.inspect_err(|_| {
+                        problems.extend(camera.health().error.map(|error| error.to_string()));
+                    }),
                     None => Err(TestFailure::Redirect),
                 }
             }
         };
-        Ok(frame.map(|frame| frame.bytes))
+        Ok(frame.map(|frame| frame.bytes).map_err(|failure| named(failure, &problems)))
     }
+}
+
+/// Whether a station's problem says that its member cannot read the camera's password.
+pub fn is_password_missing(problem: &str) -> bool {
+    problem.contains("the camera is down: camera_password_file ")
+}
+
+/// Gives a failure its code and its fixed text. The camera's `problems` tell the causes that `TestFailure` lacks.
+fn named(failure: TestFailure, problems: &[String]) -> CameraFailure {
+    let (code, message) = if problems.iter().any(|problem| is_password_missing(problem)) {
+        (
+            "CAMERA_NO_PASSWORD",
+            "the camera's password is not stored on its machine: enter it again".to_owned(),
+        )
+    } else if problems.iter().any(|problem| problem.ends_with(CameraError::WRONG_CLOCK)) {
+        ("CAMERA_CLOCK", format!("the camera is unusable: {}", CameraError::WRONG_CLOCK))
+    } else {
+        (failure.code(), failure.to_string())
+    };
+    CameraFailure { code: code.to_owned(), message }
 }
 
 impl Default for Cameras {
@@ -168,21 +196,32 @@ impl Default for Cameras {
 impl Cameras {
     /// Closes the cameras that a station is about to open.
     pub(super) async fn release(&self, station: &StationConfig) {
-        self.close(|name, preview| name == station.name || preview.settings.0.url == station.camera.url)
-            .await;
+        self.close(|preview| preview.is_of(station)).await;
+    }
+
+    /// Closes what earlier edits have left open. Another draft keeps its camera, unless that takes only one client.
+    async fn make_room(&self, station: &StationConfig) {
+        let is_full = self.previews().len() >= PREVIEWS_MAX;
+        let oldest = self.previews().iter().filter(|it| is_full && it.is_of(station)).map(|it| it.used).min();
+        self.close(|preview| {
+            let is_in_the_way = station.camera.is_exclusive() && preview.settings.0.url == station.camera.url;
+            let is_left = WATCHED_FOR < preview.used.elapsed() || Some(preview.used) == oldest;
+            is_in_the_way || (preview.is_of(station) && is_left)
+        })
+        .await;
     }
 
     pub(super) async fn release_idle(&self) {
-        self.close(|_, preview| IDLE_MAX < preview.used.elapsed()).await;
+        self.close(|preview| IDLE_MAX < preview.used.elapsed()).await;
     }
 
     pub(super) async fn release_all(&self) {
-        self.close(|_, _| true).await;
+        self.close(|_| true).await;
     }
 
-    async fn close(&self, is_meant: impl Fn(&str, &Preview) -> bool) {
-        let closed = Vec::from_iter(self.previews().extract_if(.., |name, preview| is_meant(name, preview)));
-        for (_, preview) in closed {
+    async fn close(&self, is_meant: impl Fn(&Preview) -> bool) {
+        let closed = Vec::from_iter(self.previews().extract_if(.., |preview| is_meant(preview)));
+        for preview in closed {
             preview.camera.stop().await;
         }
     }
@@ -196,13 +235,11 @@ impl Cameras {
     ) -> Result<Option<Camera>, Fault> {
         let _turn = self.turn.acquire().await;
         let settings = (station.camera.clone(), secrets);
-        if let Some(preview) =
-            self.previews().get_mut(&station.name).filter(|preview| preview.settings == settings)
-        {
+        if let Some(preview) = self.previews().iter_mut().find(|preview| preview.settings == settings) {
             preview.used = Instant::now();
             return Ok(Some(preview.camera.clone()));
         }
-        self.release(&station).await;
+        self.make_room(&station).await;
         if self.previews().len() >= PREVIEWS_MAX {
             let text =
                 format!("{PREVIEWS_MAX} cameras are being tested on this machine: try again in {IDLE_MAX:?}");
@@ -228,8 +265,13 @@ impl Cameras {
             .await?;
         }
         let camera = Camera::start(&name, config);
-        self.previews()
-            .insert(name, Preview { settings, camera: camera.clone(), used: Instant::now(), _files: files });
+        self.previews().push(Preview {
+            station: name,
+            settings,
+            camera: camera.clone(),
+            used: Instant::now(),
+            _files: files,
+        });
         Ok(Some(camera))
     }
 
@@ -240,7 +282,7 @@ impl Cameras {
         })
     }
 
-    fn previews(&self) -> MutexGuard<'_, BTreeMap<String, Preview>> {
+    fn previews(&self) -> MutexGuard<'_, Vec<Preview>> {
         self.previews.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

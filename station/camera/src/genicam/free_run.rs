@@ -10,6 +10,9 @@ use crate::{
 /// A camera's clock that is this many times too slow has the wrong unit: some count microseconds as nanoseconds.
 const WRONG_UNIT_FACTOR: u32 = 300;
 
+/// The pace of a sound clock, as seen through a queue. These cameras hold only a few frames, so no lag grows faster.
+const SOUND_PACE: std::ops::Range<f64> = 0.9..1.1;
+
 /// Frames before that is decided. With fewer, a pause of this machine looks the same.
 const FRAMES_MIN: u32 = 4;
 
@@ -38,7 +41,15 @@ impl FreeRun {
             (self.video, self.ignores_timestamps) = (Video::default(), true);
             return Err(CameraError::Starting);
         }
-        judged
+        let pace = timestamp.abs_diff(first_timestamp).div_duration_f64(elapsed);
+        let is_clock_wrong =
+            !self.ignores_timestamps && self.frames >= FRAMES_MIN && !SOUND_PACE.contains(&pace);
+        match judged {
+            Err(error) if error != CameraError::Lagging && !self.video.needs_restart() => Err(error),
+            Err(_) if is_clock_wrong => Err(CameraError::Down(CameraError::WRONG_CLOCK.to_owned())),
+            Err(_) => Err(CameraError::Lagging),
+            Ok(exposed) => Ok(exposed),
+        }
     }
 }
 
@@ -46,18 +57,29 @@ impl FreeRun {
 mod tests {
     use super::*;
 
-    /// Whether the frame after 3 s is usable, if the camera's clock has this pace.
-    fn is_usable(pace: f64) -> bool {
+    /// Why the frame after 7 s is unusable, if the camera's clock has this pace.
+    fn error_at(pace: f64) -> Option<CameraError> {
         let (mut stream, start) = (FreeRun::default(), tokio::time::Instant::now().into_std());
-        let mut is_usable = false;
-        for time in (0..=30).map(|frame| Duration::from_millis(100 * frame)) {
-            is_usable = stream.judge(Duration::from_secs(70) + time.mul_f64(pace), start + time).is_ok();
+        let mut error = None;
+        for time in (0..=70).map(|frame| Duration::from_millis(100 * frame)) {
+            error = stream.judge(Duration::from_secs(70) + time.mul_f64(pace), start + time).err();
         }
-        is_usable
+        error
     }
 
     #[test]
     fn clock_with_the_wrong_unit_is_ignored_but_a_lag_is_not() {
-        assert_eq!([1.0, 0.001, 0.0, 0.5].map(is_usable), [true, true, true, false]);
+        assert_eq!([1.0, 0.001, 0.0, 0.91].map(error_at), [None, None, None, Some(CameraError::Lagging)]);
+    }
+
+    #[test]
+    fn clock_with_the_wrong_speed_is_named() {
+        for pace in [0.1, 0.5, 8.0] {
+            assert_eq!(
+                error_at(pace),
+                Some(CameraError::Down(CameraError::WRONG_CLOCK.to_owned())),
+                "{pace}"
+            );
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Logins to the web UI: keys of this gateway alone, which are in no trust list and end with the process.
 //!
 //! One is made at each start, for a browser on the same machine: who can read that terminal can end the process, too.
-//! Others are sessions in the role operator or engineer, each for a single-use code of `lineside login`.
+//! Others are sessions in a role, each for a single-use code of `lineside login`.
 
 use std::{
     net::{IpAddr, SocketAddr},

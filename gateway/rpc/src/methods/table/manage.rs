@@ -9,7 +9,7 @@ use crate::manage::ManageMethod;
 
 const CREATE_KEY: &[Param] = &[
     needed("name", "Text", "The key's name, such as the machine or person that uses it."),
-    optional("role", "Text", "client, operator or engineer; default: client."),
+    optional("role", "Text", "client, viewer, operator or engineer; default: client."),
     optional("methods", "Patterns", "Instead of role: the methods that it may call."),
     optional("models", "Patterns", "The models that it may use; default: the caller's."),
     optional("expires_in_s", "Count", "Its lifetime; default: a year, or as long as the caller may grant."),
