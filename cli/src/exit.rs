@@ -93,8 +93,7 @@ impl Failure {
         self
     }
 
-    /// What happened, for tests and logs.
-    #[cfg(test)]
+    /// What happened, without colours.
     pub(crate) fn text(&self) -> String {
         self.render(false)
     }

@@ -619,6 +619,8 @@ export default {
   keepDraft: "Entwurf behalten",
   suggested: "Vorschlag",
   modelInDraft: "Es ist im Entwurf und erreicht die Linie mit dem Übernehmen.",
+  regionProposed: "Die Teile scheinen wenig vom Bild zu füllen. Ein Modell, das nur diesen Bereich sieht, findet mehr Fehler. Liegt jedes Teil ganz im Rahmen?",
+  teachWithRegion: "Mit diesem Bereich neu einlernen",
   teachingAwaited: "Das Einlernen läuft noch. Die Prüfung beginnt mit seinem Ergebnis.",
   modelExists: (name) => `Der Cluster hat ein Modell ${name}. Gehört es nicht dieser Station, lernen Sie unter einem anderen Namen ein.`,
   taughtOutdated: "Das Ergebnis im Entwurf wurde ersetzt oder gelöscht. Lernen Sie neu ein.",

@@ -658,6 +658,8 @@ const en = {
   keepDraft: "Keep the draft",
   suggested: "Suggested",
   modelInDraft: "It is in the draft, and reaches the line with Apply.",
+  regionProposed: "The parts seem to fill little of the image. A model that sees only this region finds more defects. Does the frame hold all of every part?",
+  teachWithRegion: "Teach again with this region",
   teachingAwaited: "Teaching is still running. The review begins with its result.",
   modelExists: (/** @type {string} */ name) => `The cluster has a model ${name}. Unless it is this station's own, teach under another name.`,
   taughtOutdated: "The result in the draft was replaced or deleted. Teach again.",

@@ -8,7 +8,7 @@ import { duration, score as scoreText, t } from "./words.js";
 /**
  * @typedef {import("./dom.js").Child} Child
  * @typedef {{id: string, score: number}} Scored
- * @typedef {{id: string, model: string, region: number[] | null, good: Scored[], bad: Scored[], patch_pixels: number[], part_ms: number,
+ * @typedef {{id: string, model: string, region: number[] | null, proposed_region?: number[] | null, good: Scored[], bad: Scored[], patch_pixels: number[], part_ms: number,
  *   near_duplicates: number, notes: string[], checks: string[], fixed_position: boolean, odd: {id: string, kept: boolean}[], changes: any}} Taught
  * @typedef {{set: (threshold: number) => void, line?: number | null, actions?: Child, thumbnail: (id: string) => Child}} Editor `line` is the line's threshold.
  */

@@ -22,6 +22,9 @@ import { t } from "./words.js";
 /** How often the models to choose from are loaded, in milliseconds. */
 const MODELS_EVERY = 5000;
 
+/** The good images on which a proposed region is shown. */
+const PROPOSAL_IMAGES = 4;
+
 /** `options` are those that were changed since the last teaching. */
 const fresh = (key = "") => ({ key, way: "teach", options: /** @type {Record<string, any>} */ ({}), isBusy: false, note: "", error: /** @type {unknown} */ (undefined) });
 let page = fresh();
@@ -159,7 +162,7 @@ function startForm(setup, current) {
     const kept = current.taught || recipe.model === model ? (current.threshold ?? recipe.threshold) : undefined;
     act(setup, async () => {
       // An empty region is the whole image, also where the running station still has one.
-      await call("teaching.start", { ...setup.set, model, size: Number(size), surface, colour, presence, keep_odd, region: recipe.region ?? [] });
+      await call("teaching.start", { ...setup.set, model, size: Number(size), surface, colour, presence, keep_odd, region: recipeOf(draft).region ?? [] });
       draft.awaited[setup.set.recipe] = { since: Date.now(), lastEnded: options.ended_ms, threshold: kept ?? SUGGESTED };
       edit(draft, {});
     });
@@ -167,7 +170,7 @@ function startForm(setup, current) {
   const size = String(options.size ?? 224);
   return h(
     "form",
-    { key: "form", class: "row", onsubmit },
+    { key: "form", name: "teach", class: "row", onsubmit },
     h("label", null, t.modelName, h("input", { name: "model", required: true, value: proposedName(setup), autocomplete: "off", spellcheck: "false" })),
     h("label", null, t.resolution, h("select", { name: "size", value: size, onchange: (/** @type {any} */ { target }) => setOption("size", target.value) }, Object.entries({ [size]: size, ...t.resolutions }).map(([value, text]) => h("option", { value }, text)))),
     Object.keys(t.checkNames).map((check) => checkSwitch(check, options[check])),
@@ -225,6 +228,7 @@ function result(setup, taught, threshold, set, actions) {
   const line = lineOf(setup.draft);
   return [
     [!hasSameRegion(setup, taught) && t.regionChanged, setup.teaching.data && !hasSameImages && t.imagesChanged].map((text) => text && h("p", { key: text, class: "notice" }, shape("warn"), " ", text)),
+    !recipeOf(setup.draft).region && proposal(setup, taught.proposed_region),
     report(taught, threshold, {
       set,
       actions: h("div", { key: "use", class: "actions" }, actions),
@@ -232,6 +236,17 @@ function result(setup, taught, threshold, set, actions) {
       thumbnail: (id) => (known.has(id) ? thumbnail(setup, id, region) : h("span", { class: "frame" }, h("span", null, t.noImage))),
     }),
   ];
+}
+
+/** Shows the frame on a few parts: it could cut off their plain areas. @param {Setup} setup @param {Taught["proposed_region"]} region */
+function proposal(setup, region) {
+  const images = examples(setup, "good").slice(-PROPOSAL_IMAGES);
+  if (!region || images.length < PROPOSAL_IMAGES) return null;
+  const onclick = () => {
+    editRecipe(setup.draft, { region });
+    document.forms.namedItem("teach")?.requestSubmit();
+  };
+  return h("div", { key: "proposal", class: "ask proposal" }, h("p", null, t.regionProposed), h("div", { class: "gallery" }, images.map(({ id }) => thumbnail(setup, id, region))), h("button", { class: "main", onclick }, t.teachWithRegion));
 }
 
 /** Its threshold needs no teaching. @param {Setup} setup @param {ReturnType<typeof reportOfDraft>} current */

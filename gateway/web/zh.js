@@ -615,6 +615,8 @@ export default {
   keepDraft: "保留草稿",
   suggested: "建议值",
   modelInDraft: "已加入草稿，应用后才会用于产线。",
+  regionProposed: "零件似乎只占图像的一小部分。只看此区域的模型能发现更多缺陷。每个零件都完整位于框内吗？",
+  teachWithRegion: "使用此区域重新示教",
   teachingAwaited: "示教仍在进行，完成后将开始检查。",
   modelExists: (name) => `集群中已有模型 ${name}。若它不属于本工位，请换一个名称示教。`,
   taughtOutdated: "草稿中的结果已被替换或删除。请重新示教。",

@@ -21,7 +21,7 @@ pub enum Check {
 pub(crate) struct Distances(pub(crate) [f32; 3]);
 
 /// Which checks the user has switched on or off. `None` leaves one as it was, or at its default.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Switches {
     /// On by default.
     pub surface: Option<bool>,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lineside_wire::Tensor;
 
 use crate::{
-    Backbone, Earlier, Example, Examples, Label, Layout, Switches,
+    Backbone, Earlier, Example, Examples, Label, Layout, Region, Switches,
     backbone::VECTOR_BYTES,
     bank::{Bank, Patch},
     checks::Check,
@@ -14,6 +14,7 @@ use crate::{
     examples::{Odd, Origin},
     graphs::{self, Match, Reference},
     limits::{GoodImages, are_in_place},
+    proposal::{self, Contrast},
     threshold::Calibration,
     tones::{Envelope, floats},
 };
@@ -60,6 +61,7 @@ pub struct Lesson {
     /// The widths over heights that the model takes; `None` for any.
     pub(crate) proportions: Option<RangeInclusive<f32>>,
     pub(crate) odd: Vec<Odd>,
+    pub(crate) proposed_region: Option<Region>,
     /// Of the good images.
     pub(crate) sketches: Vec<Sketch>,
     reference: Reference,
@@ -143,7 +145,16 @@ impl Plan {
         let calibration =
             Calibration::new(&GoodImages { distances: &of_good, checks: &checks, is_fixed }, &of_bad);
         let Study { reference, sketches, .. } = study;
-        Ok(Lesson { layout: *layout, calibration, is_fixed, proportions, odd, sketches, reference })
+        Ok(Lesson {
+            layout: *layout,
+            calibration,
+            is_fixed,
+            proportions,
+            odd,
+            proposed_region: None,
+            sketches,
+            reference,
+        })
     }
 
     fn judge(&self, image: &Example, check: Check) -> Odd {
@@ -155,6 +166,11 @@ impl Plan {
 }
 
 impl Lesson {
+    /// Lets the report propose a region if the parts in the `good` images are small. The model stays as it is.
+    pub fn propose_region(&mut self, good: &[Contrast]) {
+        self.proposed_region = proposal::region(&self.layout, good);
+    }
+
     /// The file of the model that serves.
     #[must_use]
     pub fn model(&self, backbone: &Backbone<'_>) -> Vec<u8> {

@@ -23,6 +23,7 @@ mod hash;
 mod layout;
 mod lesson;
 mod limits;
+mod proposal;
 mod rate;
 mod report;
 mod threshold;
@@ -36,6 +37,7 @@ pub use earlier::Earlier;
 pub use examples::{Conflict, Example, Examples, GOOD_MIN, IMAGES_MAX, Label, LeftOut, Origin};
 pub use layout::{Layout, Region, SIZE, SIZES, typical_size};
 pub use lesson::{Lesson, MatcherInputs, Plan, Runner};
+pub use proposal::Contrast;
 pub use report::{Measurements, Report};
 pub use threshold::THRESHOLD;
 

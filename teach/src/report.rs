@@ -33,6 +33,8 @@ pub struct Report {
     image_size: [u32; 2],
     region: Option<Region>,
     station_region: Option<Region>,
+    /// Around parts that fill little of the image. It is not applied.
+    proposed_region: Option<Region>,
     patch_pixels: [f32; 2],
     part_ms: f64,
     checks: Vec<Check>,
@@ -76,6 +78,7 @@ impl Report {
             image_size: layout.image,
             region: layout.region,
             station_region: layout.station_region,
+            proposed_region: lesson.proposed_region,
             patch_pixels: layout.patch_pixels(),
             part_ms: measured.part_time.as_micros() as f64 / 1000.0,
             checks: calibration.limits.keys().copied().collect(),

@@ -143,6 +143,7 @@ def test_a_recipe_is_taught_reviewed_applied_and_restored_while_parts_run(tmp_pa
         assert engineer.call("teaching.get", station="press", recipe=1)["records"] == {missed["id"]: "bad"}
         report = engineer.call("teaching.report", model="plates", version="1")
         assert (len(report["taught"]["good"]), report["threshold"]) == (10, 0.5)
+        assert engineer.call("teaching.report", model="plates", version="99")["reason"] == "no node serves this version"
 
         engineer.call("teaching.start", station="press", recipe=1, model="plates")
         member.wait_until(lambda: engineer.call("teaching.get", station="press", recipe=1)["running"]["step"])

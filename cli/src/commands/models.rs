@@ -2,6 +2,7 @@
 
 mod change;
 mod check;
+mod child;
 mod compare;
 mod copies;
 mod dependents;
@@ -64,7 +65,10 @@ enum Action {
     Compare(Box<compare::CompareArgs>),
     /// Replay records for a member's review or heat map
     #[command(hide = true)]
-    Replay(Box<compare::replay::ReplayArgs>),
+    Replay(Box<child::ChildArgs>),
+    /// Teach for a member's web UI
+    #[command(hide = true)]
+    TeachRequest(Box<child::ChildArgs>),
     /// Find the limits of an image check from images of good parts
     Limits(Box<limits::LimitsArgs>),
     /// Serve the previous version of a model again; nothing is deleted
@@ -99,7 +103,8 @@ impl ModelsArgs {
                     None => failure,
                 })
             }
-            Some(Action::Replay(args)) => args.run(),
+            Some(Action::Replay(args)) => args.run(compare::replay::for_member),
+            Some(Action::TeachRequest(args)) => args.run(teach::for_member),
             Some(Action::Load(args)) => change::change(method::MODELS_LOAD, args),
             Some(Action::Unload(args)) => change::change(method::MODELS_UNLOAD, args),
             Some(Action::Push(args)) => args.run(),

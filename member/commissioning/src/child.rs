@@ -1,4 +1,4 @@
-//! Runs `lineside models teach` and `lineside models replay`. Neither can take the member down.
+//! Teaches and replays in child processes, so that neither can take the member down.
 
 use std::{io, path::absolute, process::Stdio};
 
@@ -6,21 +6,16 @@ use lineside_gateway::commissioning::OfRecipe;
 use lineside_member_config::Config;
 use lineside_member_control::models::on_thread;
 use lineside_member_serving::gateway::upload::UPLOADS_DIRECTORY;
-use lineside_teach::{Check, Region, Switches};
-use lineside_teach_engine::replay::Order;
-use lineside_wire::ModelName;
+use lineside_teach_engine::{replay::Order, teaching::Request};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     process::Command,
 };
 
-use super::images::{ImageSet, WORK};
+use super::images::ImageSet;
 
-/// Most bytes of the child's error that are kept.
-const ERROR_BYTES_MAX: usize = 4 << 10;
-
-/// Most bytes of its result: 64 recipes with 300 parts each.
+/// Most bytes of a child's result: 64 recipes with 300 parts each.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 
 /// What is taught.
@@ -28,12 +23,8 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 pub(super) struct Job {
     pub(super) of: OfRecipe,
     pub(super) images: ImageSet,
-    pub(super) model: ModelName,
-    pub(super) region: Option<Region>,
-    pub(super) size: Option<u32>,
-    pub(super) switches: Switches,
-    pub(super) keep_odd: bool,
-    pub(super) has_bad_images: bool,
+    /// Its paths are relative to the images, so that the report names no directory of this machine.
+    pub(super) request: Request,
 }
 
 /// One line of the child's standard error.
@@ -46,15 +37,8 @@ pub(super) struct Progress {
 
 /// Teaches into the set's work directory. Dropping the future kills the child.
 pub(super) async fn teach(job: &Job, config: &Config, report: impl Fn(Progress)) -> io::Result<()> {
-    let mut command = models("teach", config)?;
-    command.args(["--for-member", "--good", "good", "--to", WORK]);
-    command.args(job.has_bad_images.then_some("--bad=bad"));
-    command.args(job.region.map(|region| format!("--station-region={region}")));
-    command.args(job.size.map(|size| format!("--size={size}")));
-    let flag = |check: Check| Some(format!("--{}{check}", if job.switches.of(check)? { "" } else { "no-" }));
-    command.args(Check::ALL.into_iter().filter_map(flag)).args(job.keep_odd.then_some("--keep-odd"));
-    // With relative paths, the report names no directory of this machine.
-    command.args(["--", job.model.as_str()]).current_dir(&job.images.directory);
+    let mut command = models("teach-request", config)?;
+    command.arg("--").arg(serde_json::to_string(&job.request)?).current_dir(&job.images.directory);
     run(command, "teaching", report).await.map(drop)
 }
 
@@ -103,26 +87,21 @@ async fn run(mut command: Command, what: &str, report: impl Fn(Progress)) -> io:
         stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await?;
         io::Result::Ok(output)
     };
-    let read_error = async move {
-        let (mut lines, mut error) = (BufReader::new(stderr).lines(), String::new());
+    let read_progress = async move {
+        let mut lines = BufReader::new(stderr).lines();
         while let Some(line) = lines.next_line().await? {
-            match serde_json::from_str(&line) {
-                Ok(progress) => report(progress),
-                Err(_) if line.starts_with("error:") => error = line,
-                Err(_) if !error.is_empty() && error.len() < ERROR_BYTES_MAX => {
-                    error = format!("{error}\n{}", line.trim());
-                }
-                Err(_) => {}
+            // ONNX Runtime writes there too.
+            if let Ok(progress) = serde_json::from_str(&line) {
+                report(progress);
             }
         }
-        io::Result::Ok(error)
+        Ok(())
     };
-    let (output, error) = tokio::try_join!(read_output, read_error)?;
-    match child.wait().await? {
-        status if status.success() => Ok(output),
-        status if error.is_empty() => {
-            Err(io::Error::other(format!("{what} ended ({status}): the machine may lack memory")))
-        }
-        _ => Err(io::Error::other(error.trim_start_matches("error: "))),
+    let (output, ()) = tokio::try_join!(read_output, read_progress)?;
+    let status = child.wait().await?;
+    if status.success() {
+        return Ok(output);
     }
+    let killed = |_| format!("{what} ended ({status}): the machine may lack memory");
+    Err(io::Error::other(serde_json::from_slice(&output).unwrap_or_else(killed)))
 }

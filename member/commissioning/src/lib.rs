@@ -4,7 +4,7 @@
 //! gateway ─► recipes: review, apply, history ─► plan, review: what changes, and what that costs
 //!         │     ├► replays ─► child: `lineside models replay`
 //!         │     └► stations ─► the CA's admin ─► a push to all members; `stations.camera` at the station's member
-//!         └► teaching ─► images on this disk ─► child: `lineside models teach` ─► a result, pushed when it is applied
+//!         └► teaching ─► images on this disk ─► child: `lineside models teach-request` ─► a result, pushed when it is applied
 //! ```
 //!
 //! Members take settings and camera orders from administrators alone, so `stations` works only on a CA host.

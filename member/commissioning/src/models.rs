@@ -44,7 +44,7 @@ impl Commissioner {
     pub(super) async fn report(&self, OfVersion { model, version }: OfVersion) -> Result<Value, Fault> {
         let recipe = Recipe { version: version.map(|version| version.0), ..Recipe::of(model.as_str()) };
         let Some(info) = self.serving_in_full(&recipe).await else {
-            return Ok(json!({"taught": null, "threshold": null}));
+            return Ok(json!({"taught": null, "threshold": null, "reason": "no node serves this version"}));
         };
         let directory = self.teaching.on_disk(tempfile::tempdir).await?;
         // The report is among what a graph without other files would inherit.
@@ -56,6 +56,7 @@ impl Commissioner {
             Inheritance::fetch(&self.directory.mesh, roster.rows(), version, &graph, directory.path());
         let fetched =
             Box::pin(fetch).await.map_err(|error| Fault::new(FaultCode::Unreachable, error.to_string()))?;
+        let has_files = fetched.is_some();
         let mut files = fetched.map(|fetched| fetched.files).unwrap_or_default();
         // The command pushes it as a file of the version, and the web UI as one of the model.
         let report = files.remove(&format!("version/{REPORT_JSON}")).or_else(|| files.remove(REPORT_JSON));
@@ -65,10 +66,19 @@ impl Commissioner {
         };
         let mut taught = self.teaching.on_disk(read).await?;
         // A graph that was pushed by itself has the report of the version before.
-        taught.take_if(|taught| {
+        let inherited = taught.take_if(|taught| {
             info.engine.as_ref().is_none_or(|engine| taught["id"] != engine.sha256.as_str())
         });
-        Ok(json!({"taught": taught, "threshold": threshold(&info)}))
+        let mut tasks = info.engine.iter().flat_map(|engine| &engine.tasks);
+        let reason = match (&taught, inherited) {
+            (Some(_), _) => None,
+            (None, Some(_)) => Some("its report is that of another graph"),
+            _ if !has_files && tasks.any(|task| !task.teaching_report.is_empty()) => {
+                Some("no node shares this version's files")
+            }
+            _ => Some("this version has no report.json: it was not taught, or was pushed without it"),
+        };
+        Ok(json!({"taught": taught, "threshold": threshold(&info), "reason": reason}))
     }
 
     pub(super) async fn heatmap_of(&self, record: Record, image: Bytes) -> Result<Value, Fault> {

@@ -15,7 +15,7 @@ use lineside_gateway::{
 use lineside_member_serving::{gateway::upload::Upload, stations::Directory};
 use lineside_node::Sha256;
 use lineside_teach::{Backbone, GOOD_MIN, Region, SIZES, Switches, THRESHOLD};
-use lineside_teach_engine::serving::REPORT_JSON;
+use lineside_teach_engine::{serving::REPORT_JSON, teaching::Request};
 use lineside_wire::{Fault, FaultCode, ModelName, teaching::REPORT_FILE};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -82,7 +82,8 @@ impl Teaching {
         child::teach(job, &self.directory.config(), report)
             .await
             .map_err(|error| rejected(error.to_string()))?;
-        let Job { model, size, switches: Switches { surface, colour, presence }, keep_odd, .. } = job.clone();
+        let Request { name: model, size, switches: Switches { surface, colour, presence }, keep_odd, .. } =
+            job.request.clone();
         let options = json!({
             "size": size, "surface": surface, "colour": colour, "presence": presence, "keep_odd": keep_odd,
             "ended_ms": lineside_wire::wall_clock().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis(),
@@ -132,8 +133,12 @@ impl Teaching {
             return Err(Fault::new(FaultCode::Busy, text));
         }
         tracing::info!(station = of.station, recipe, %model, by = engineer.name, "teaching started");
-        let (switches, has_bad_images) = (Switches { surface, colour, presence }, good < all.len());
-        let job = Job { of, images, model, region, size, switches, keep_odd, has_bad_images };
+        let mut request = Request::new(model);
+        (request.good, request.to) = (vec!["good".into()], Some(images::WORK.into()));
+        request.bad.extend((good < all.len()).then(|| "bad".into()));
+        (request.station_region, request.size) = (region, size);
+        (request.switches, request.keep_odd) = (Switches { surface, colour, presence }, keep_odd);
+        let job = Job { of, images, request };
         let (progress, cancel, ended) = Default::default();
         *state = State { running: Some(Run { job, progress, cancel, ended }), failure: None };
         self.started.notify_one();
@@ -358,6 +363,7 @@ pub(super) fn summary(model: &str, report: &Path) -> io::Result<Value> {
         "id": report["model_sha256"],
         "model": model,
         "region": report["station_region"],
+        "proposed_region": report["proposed_region"],
         "good": scores("good"),
         "bad": scores("bad"),
         // A result of 0.4.0 may still wait to be published.

@@ -14,8 +14,8 @@ use std::{
 use bytes::Bytes;
 use lineside_node::{DecodedImage, OfflineSession, Sha256};
 use lineside_teach::{
-    Backbone, Example, Examples, Label, Layout, Lesson, MatcherInputs, Measurements, Plan, Region, Runner,
-    graphs, typical_size,
+    Backbone, Contrast, Example, Examples, Label, Layout, Lesson, MatcherInputs, Measurements, Plan, Region,
+    Runner, graphs, typical_size,
 };
 use lineside_wire::{Datatype, Tensor, image_check::Measures};
 use serde::{Deserialize, Serialize};
@@ -157,27 +157,29 @@ impl Teacher<'_> {
             .map_err(|error| unwritable(self.store.work(), &error))?;
         let features = Features { file, bytes: graphs::feature_bytes(layout) };
         self.progress.stage(&format!("running the backbone on {} images", all.len()));
-        let extraction_times = self.extract(&graphs::extractor(backbone, layout), layout, &all, &features)?;
+        let extracted = self.extract(&graphs::extractor(backbone, layout), layout, &all, &features)?;
+        let (extraction_times, contrasts): (Vec<_>, Vec<_>) = extracted.into_iter().unzip();
 
         self.progress.stage("choosing the reference patches, and scoring");
         let graph = self.write_graph("matcher.onnx", &plan.matcher(layout))?;
         let (library, progress) = (self.library, &mut *self.progress);
         let mut matcher = Matcher { features: &features, library, graph, progress, time: Duration::ZERO };
         let sizes = Vec::from_iter(all.iter().map(|image| survey.0[&image.sha256].0));
-        let lesson = plan.learn(&mut matcher, layout, examples, &sizes)?;
+        let mut lesson = plan.learn(&mut matcher, layout, examples, &sizes)?;
+        lesson.propose_region(&Vec::from_iter(contrasts.into_iter().flatten()));
         let (model, part_time) = (lesson.model(backbone), median(extraction_times) + matcher.time);
         let measured = Measurements { model_sha256: Sha256::of(&model), part_time };
         Ok((model, lesson, measured))
     }
 
-    /// Writes each image's features, and returns the time from its file to them.
+    /// Writes each image's features, and returns the time from its file to them, and a good one's contrast.
     fn extract(
         &mut self,
         graph: &[u8],
         layout: &Layout,
         images: &[Example],
         features: &Features,
-    ) -> Result<Vec<Duration>, Error> {
+    ) -> Result<Vec<(Duration, Option<Contrast>)>, Error> {
         let (store, library, graph) = (self.store, self.library, self.write_graph("extractor.onnx", graph)?);
         let bit_depth = self.bit_depth;
         let size @ [width, height] = layout.input_size();
@@ -185,13 +187,14 @@ impl Teacher<'_> {
             let file = store.image(&images[at]).map_err(failed)?;
             let begun = Instant::now();
             let pixels = decode(file, layout.station_region, bit_depth).map_err(failed)?.0.stretched(size);
+            let pixels = Bytes::from(pixels);
             let dims = vec![1, 3, height.into(), width.into()];
-            let image = Tensor::new(graphs::IMAGE, Datatype::Uint8, dims, pixels.into()).map_err(failed)?;
+            let image = Tensor::new(graphs::IMAGE, Datatype::Uint8, dims, pixels.clone()).map_err(failed)?;
             let bytes = session.run(&[image]).map_err(failed)?;
             let time = begun.elapsed();
             let written = features.file.write_all_at(&bytes, features.offset(at));
             written.map_err(|error| unwritable(store.work(), &error))?;
-            Ok(time)
+            Ok((time, Contrast::of(layout, &pixels).filter(|_| images[at].label == Label::Good)))
         };
         let open = || OfflineSession::open(library, &graph).map_err(failed);
         workers::for_each((&mut *self.progress, "backbone"), images.len(), open, extract)

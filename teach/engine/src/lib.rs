@@ -1,7 +1,7 @@
 //! Teaches and compares models with the files and the runtime of this machine. `lineside-teach` has the method.
 //!
 //! ```text
-//! folders ─► store ─► depth ─► learn ─► files: a version
+//! teaching: folders ─► store ─► depth ─► learn ─► files: a version
 //! a record's image ─► runner, twice ─► comparison: the command's report
 //!                                  └─► replay: the web UI's review
 //! ```
@@ -22,6 +22,7 @@ pub mod replay;
 pub mod runner;
 pub mod serving;
 pub mod store;
+pub mod teaching;
 pub mod workers;
 
 pub use error::Error;

@@ -66,6 +66,10 @@ impl Report {
             f,
             "One patch covers {across:.0} x {down:.0} camera pixels. A smaller defect may not show."
         )?;
+        if let Some(region) = self.proposed_region {
+            writeln!(f, "The parts seem small. To find more defects, teach again with --region {region},")?;
+            writeln!(f, "after you have checked that it holds all of every part.")?;
+        }
         writeln!(f, "One part takes {:.0} ms on one core of the machine that taught.", self.part_ms)?;
         self.notes.iter().try_for_each(|note| writeln!(f, "{}", printable(note, NOTE_BYTES_MAX)))
     }

@@ -1,8 +1,7 @@
 //! `lineside models teach`: makes an anomaly model from images of good parts. `lineside_teach_engine` does the work.
 //!
 //! ```text
-//!   folders, records ─> store ─> learn ─> files ─> publish: compare, push
-//!                       copies   scores   a version
+//!   records, serving version ─> the engine ─> publish: compare, push
 //! ```
 //!
 //! The cluster is asked before and after, by separate connections: learning blocks this thread for minutes.
@@ -13,29 +12,24 @@ mod publish;
 mod records;
 mod serving;
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use lineside_certs::roles;
-use lineside_teach::{
-    Backbone, Example, Examples, GOOD_MIN, Label, Plan, Region, Report, SIZE, SIZES, THRESHOLD,
-};
+use lineside_teach::{Region, Report, SIZES};
 use lineside_teach_engine::{
-    depth, files, folders,
-    learn::{Framing, Teacher},
-    serving::Serving,
-    store::{Store, TeachingSet, uploaded_backbone},
-    workers,
+    store::{Store, uploaded_backbone},
+    teaching::{Inputs, Request, Station},
 };
 use lineside_wire::{ModelName, ModelVersion, method};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize as _, Serialize};
 
 use self::{
     checks::CheckArgs,
     publish::{Publication, Publisher},
     records::Recorded,
 };
-use super::{check::opening_by, versions::sharing};
+use super::{check::opening_by, child::Child, versions::sharing};
 use crate::{
     commands::{
         connect::members,
@@ -98,40 +92,8 @@ pub(super) struct TeachArgs {
     /// The ONNX Runtime library [default: searched for]
     #[arg(long, value_name = "PATH")]
     onnxruntime: Option<String>,
-    /// Run as a member's child: report progress as JSON, keep the serving version's settings, and end with stdin
-    #[arg(long, hide = true, requires = "to")]
-    for_member: bool,
     #[command(flatten)]
     common: CommonArgs,
-}
-
-/// What is known before the backbone runs.
-#[derive(Default)]
-struct Inputs {
-    examples: Examples,
-    /// The serving version's images, if they teach again.
-    earlier: Vec<Example>,
-    /// Its flags, in that case.
-    framing: Option<Framing>,
-    /// The station of `--records`, if a gateway lists it.
-    station: Option<Station>,
-    serving: Option<Serving>,
-    /// The hashes of record images that got the verdict NOK.
-    recorded_nok: BTreeSet<String>,
-}
-
-#[derive(Deserialize)]
-struct Station {
-    region: Option<Region>,
-}
-
-/// Makes this process a member's child: it yields to inspections, and ends with its standard input.
-pub(super) fn become_child() {
-    workers::lower_priority();
-    std::thread::spawn(|| {
-        let _closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        Exit::Failure.end_process()
-    });
 }
 
 /// The command's JSON.
@@ -149,86 +111,53 @@ struct Taught<'a> {
 
 impl TeachArgs {
     pub(super) fn run(self) -> Outcome {
-        if self.for_member {
-            become_child();
-        }
         let library = flags([("node.onnxruntime", "--onnxruntime", self.onnxruntime.clone())]);
         let config = self.common.connect.settings().clone().load(library)?.config;
         let (opening, format) = (opening_by(&config)?, self.common.format());
-        // What would stop the last step is found before the first.
-        self.to.iter().try_for_each(|to| files::next_version(to, &self.name).map(drop))?;
-        let mut progress =
-            if self.for_member { Progress::for_program() } else { Progress::start(format == Format::Json) };
+        let mut progress = Progress::start(format == Format::Json);
         let store = Store::open(&config.data_dir(), &mut progress)?;
-        let Inputs { mut examples, framing, station, mut serving, recorded_nok, .. } =
-            self.gather(&store, &mut progress)?;
-        let plan = self.plan(serving.as_mut(), &mut examples)?;
-        let framing = self.flags_over(framing, station.as_ref())?;
-        let bit_depth = depth::find(framing.bit_depth, &store, &mut examples, &mut progress)?;
-
-        let mut teacher = Teacher {
-            store: &store,
-            library: &opening.library,
-            station_region: framing.station_region,
-            bit_depth,
-            progress: &mut progress,
-        };
-        let survey = teacher.survey(&mut examples)?;
-        self.check_counts(&examples)?;
-        let (framing, layout) = survey.framing(framing, &mut examples)?;
-        // With the odd images, which a later version may keep.
-        let set = TeachingSet::new(framing, examples.all());
-        teacher.progress.count("download", 0, 1);
+        let inputs = self.gather(&store, &mut progress)?;
         let weights =
-            backbone::read(self.backbone.as_deref(), &uploaded_backbone(&config.data_dir()), format)?;
-        let (model, lesson, measured) =
-            teacher.learn(&Backbone::new(&weights), (&plan, &layout), &survey, &mut examples)?;
-        let limits = framing.image_check.then(|| survey.limits(&mut examples));
-        let report = Report::new(&plan, &lesson, &examples, measured);
-        drop(weights);
-        let earlier =
-            serving.as_ref().and_then(|it| it.settings.get("predict")?.get("threshold")?.as_float());
-        if let Some(earlier) = earlier.filter(|earlier| *earlier != f64::from(THRESHOLD)) {
+            || backbone::read(self.backbone.as_deref(), &uploaded_backbone(&config.data_dir()), format);
+        let taught = self.request().teach(inputs, (&store, &opening.library), weights, &mut progress)?;
+        drop(progress);
+        if let Some(earlier) = taught.dropped_threshold {
             output::note(format_args!(
                 "warning: the serving version's threshold {earlier} is not kept, because the scores have a new scale"
             ));
         }
-        let settings = files::settings(limits.as_ref(), bit_depth, serving.as_ref());
-        let version = files::Version { model, settings, report: &report };
-        drop(progress);
         output::note_if_unoptimised();
         if format == Format::Table {
-            output::data(&report)?;
+            output::data(&taught.report)?;
         }
 
         let mut publication = Publication::default();
-        let (number, path) = if let Some(to) = &self.to {
-            store.save(report.model_sha256(), &set)?;
-            let (number, path) = version.write(to, &self.name)?;
-            (Some(number), Some(path))
+        let (version, path) = if self.to.is_some() {
+            (Some(taught.version), Some(taught.folder))
         } else {
-            let (_, folder) = version.write(store.work(), &self.name)?;
-            let newly_missed = report.missed().filter(|image| recorded_nok.contains(&image.sha256));
-            let publisher = Publisher {
-                args: &self,
-                config: &config,
-                opening: &opening,
-                store: &store,
-                examples: &examples,
-                folder,
-                newly_missed: newly_missed.map(|image| image.name.clone()).collect(),
-            };
-            publication = publisher.publish(|| Ok(store.save(report.model_sha256(), &set)?))?;
+            let publisher =
+                Publisher { args: &self, config: &config, opening: &opening, store: &store, taught: &taught };
+            publication = publisher.publish()?;
             (publication.version(), None)
         };
-        Taught { name: &self.name, version: number, path, report: &report, publication: &publication }
+        Taught { name: &self.name, version, path, report: &taught.report, publication: &publication }
             .print(format)
     }
 
-    /// Copies the images into the store, and asks the cluster what serves.
+    fn request(&self) -> Request {
+        let mut request = Request::new(self.name.clone());
+        (request.good, request.bad, request.to) = (self.good.clone(), self.bad.clone(), self.to.clone());
+        (request.region, request.station_region, request.size) =
+            (self.region, self.station_region, self.size);
+        (request.switches, request.keep_odd) = (self.checks.switches(), self.checks.keep_odd);
+        (request.no_image_check, request.bit_depth) = (self.no_image_check, self.bit_depth);
+        request
+    }
+
+    /// Copies the records' images into the store, and asks the cluster what serves.
     fn gather(&self, store: &Store, progress: &mut Progress) -> Result<Inputs, Failure> {
         let mut inputs = Inputs::default();
-        let is_pushed = self.to.is_none() || self.for_member;
+        let is_pushed = self.to.is_none();
         if is_pushed || self.records.is_some() {
             let method = if is_pushed { method::MODELS_OFFER } else { roles::RECORDS_QUERY };
             let asked = self.common.connect.clone().run_for(Some(method), async |client| {
@@ -256,81 +185,21 @@ impl TeachArgs {
                 Some(_) => failure,
             })?;
         }
-        for (label, folders) in [(Label::Good, &self.good), (Label::Bad, &self.bad)] {
-            folders::add(folders, label, store, &mut inputs.examples, progress)?;
-        }
-        // Last, so that an image which has been moved to the other folder has its new label.
-        inputs.earlier.drain(..).for_each(|image| inputs.examples.add(image));
-        inputs.examples.limit();
         Ok(inputs)
     }
+}
 
-    /// The version before is the serving one, or else the last one in the folder of `--to`.
-    fn plan(&self, serving: Option<&mut Serving>, examples: &mut Examples) -> Result<Plan, Failure> {
-        let earlier = match (serving.filter(|serving| serving.is_taught), &self.to) {
-            (Some(Serving { report: None, description, .. }), _) => {
-                examples
-                    .notes
-                    .push(format!("The report of {description} is missing, so its checks are not kept."));
-                None
-            }
-            (Some(serving), _) => serving.report.take(),
-            (None, Some(to)) => files::last_report(to, &self.name)?,
-            (None, None) => None,
-        };
-        self.checks.plan(earlier)
-    }
-
-    fn check_counts(&self, examples: &Examples) -> Result<(), Failure> {
-        let [good, bad] = [Label::Good, Label::Bad].map(|label| examples.with_label(label).len());
-        let left_out = examples.left_out.iter().map(|image| format!("{} ({})", image.name, image.reason));
-        let left_out = output::first(&Vec::from_iter(left_out)).replace(char::is_control, "?");
-        let why = if left_out.is_empty() { left_out } else { format!("left out: {left_out}") };
-        if good < GOOD_MIN {
-            let what = format!("there are {good} good images, and teaching needs at least {GOOD_MIN}");
-            return Err(Failure::new(Exit::Failure, what, why, "use about 50, each of a different part"));
-        }
-        if bad == 0 && !self.bad.is_empty() {
-            let remedy = "name a folder with JPEG, PNG, BMP or TIFF files, or leave out --bad";
-            return Err(Failure::new(Exit::Failure, "--bad has no usable image", why, remedy));
-        }
-        Ok(())
-    }
-
-    /// The flags, and where one is not given the value of the version whose images teach again.
-    fn flags_over(&self, earlier: Option<Framing>, station: Option<&Station>) -> Result<Framing, Failure> {
-        let unframed = Framing {
-            region: None,
-            station_region: None,
-            bit_depth: None,
-            image_size: None,
-            size: SIZE,
-            image_check: true,
-        };
-        let earlier = earlier.unwrap_or(unframed);
-        let station_region =
-            self.station_region.or(station.map_or(earlier.station_region, |station| station.region));
-        if let Some(region) = station_region.filter(|_| self.region.is_some()) {
-            let why = format!("the station has the region {region}");
-            return Err(Failure::new(
-                Exit::Usage,
-                "the model cannot have a region, too",
-                why,
-                "leave out --region",
-            ));
-        }
-        // The station's region replaces the model's own.
-        let earlier_region = earlier.region.filter(|_| station_region.is_none());
-        Ok(Framing {
-            region: self.region.or(earlier_region),
-            station_region,
-            bit_depth: self.bit_depth.or(earlier.bit_depth),
-            // An earlier region is in the pixels of the earlier images, also if the camera has been set to others since.
-            image_size: earlier.image_size.filter(|_| self.region.is_none() && earlier_region.is_some()),
-            size: self.size.unwrap_or(earlier.size),
-            image_check: earlier.image_check && !self.no_image_check,
-        })
-    }
+/// Teaches for the member that started this process. It reads the version's files, and pushes them itself.
+pub(super) fn for_member(Child { request, config, opening, common }: Child<Request>) -> Outcome {
+    let (mut inputs, mut progress) = (Inputs::default(), Progress::for_program());
+    let store = Store::open(&config.data_dir(), &mut progress)?;
+    common.connect.run_for(Some(method::MODELS_OFFER), async |client| {
+        sharing(&members(client).await?.members)?;
+        inputs.serving = Box::pin(serving::find(client, &request.name, store.work())).await?;
+        Ok(Exit::Ok)
+    })?;
+    let weights = || backbone::read(None, &uploaded_backbone(&config.data_dir()), Format::Json);
+    request.teach(inputs, (&store, &opening.library), weights, &mut progress).map(|_| Exit::Ok)
 }
 
 impl Taught<'_> {

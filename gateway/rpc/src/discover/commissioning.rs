@@ -48,6 +48,7 @@ pub(super) fn schemas() -> Value {
         &["taught", "threshold"],
         &json!({
             "taught": or_null("object", "As in teaching.get."), "threshold": or_null("number", "That of its model.toml."),
+            "reason": or_null("string", "Why taught is null."),
         }),
     );
     json!({
@@ -77,6 +78,7 @@ pub(super) fn schemas() -> Value {
             "taught": {"type": ["object", "null"], "description": "The last result.", "properties": {
                 "id": text, "model": text, "region": or_null("array", "The station's region."), "good": scored, "bad": scored,
                 "patch_pixels": list("Number"), "part_ms": schema("Number"), "near_duplicates": count, "notes": texts,
+                "proposed_region": or_null("array", "Around parts that fill little of the image. It is not applied."),
                 "checks": texts, "fixed_position": flag, "odd": odd,
                 "changes": or_null("object", "How it differs from the serving version, as in report.json."),
             }},

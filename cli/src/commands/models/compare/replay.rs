@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use clap::Args;
 use lineside_node::{Opening, Sha256};
 use lineside_records::{Filter, InspectionRecord, PAGE_RECORDS_MAX, Verdict};
 use lineside_teach_engine::{
@@ -13,14 +12,13 @@ use lineside_teach_engine::{
 use lineside_wire::{ModelName, ModelVersion};
 
 use super::{
-    super::{check::opening_by, push::temporary_directory, teach::become_child},
+    super::{child::Child, push::temporary_directory},
     repository::Repositories,
 };
 use crate::{
-    commands::records::{CommonArgs, source::Source},
+    commands::records::source::Source,
     exit::{Exit, Failure, OrFail as _, Outcome},
     output::{self, Progress},
-    shared_args::flags,
 };
 
 /// The newest records of a recipe that are replayed: verdict, whether the image is on the disk, and how many. Those in
@@ -31,49 +29,31 @@ const REPLAYED: [(Verdict, bool, usize); 3] =
 /// Most records of one kind among which those of a recipe are looked for.
 const SEARCHED_MAX: usize = 5 * PAGE_RECORDS_MAX;
 
-/// `lineside models replay`.
-#[derive(Debug, Args)]
-pub(in crate::commands::models) struct ReplayArgs {
-    /// What to do, as JSON
-    order: String,
-    /// The ONNX Runtime library [default: searched for]
-    #[arg(long, value_name = "PATH")]
-    onnxruntime: Option<String>,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-impl ReplayArgs {
-    pub(in crate::commands::models) fn run(self) -> Outcome {
-        become_child();
-        let Self { order, onnxruntime, common } = self;
-        let order =
-            serde_json::from_str::<Order>(&order).or_fail(Exit::Usage, "the order cannot be read", "")?;
-        let settings = common.connect.settings().clone();
-        let config = settings.load(flags([("node.onnxruntime", "--onnxruntime", onnxruntime)]))?.config;
-        let (opening, directory) = (opening_by(&config)?, temporary_directory()?);
-        common.run(async move |source, _| {
-            let repositories = Repositories::new(source.client(), &config, directory.path());
-            let replayer = Replayer { source: &source, repositories, opening: &opening };
-            match order {
-                Order::Compare { station, pairs } => {
-                    let mut replays = Vec::new();
-                    for pair in &pairs {
-                        replays.push(Box::pin(replayer.compare(&station, pair)).await?);
-                    }
-                    output::json(&replays)?;
+pub(in crate::commands::models) fn for_member(
+    Child { request: order, config, opening, common }: Child<Order>,
+) -> Outcome {
+    let directory = temporary_directory()?;
+    common.run(async move |source, _| {
+        let repositories = Repositories::new(source.client(), &config, directory.path());
+        let replayer = Replayer { source: &source, repositories, opening: &opening };
+        match order {
+            Order::Compare { station, pairs } => {
+                let mut replays = Vec::new();
+                for pair in &pairs {
+                    replays.push(Box::pin(replayer.compare(&station, pair)).await?);
                 }
-                Order::Heatmap { record, setup } => {
-                    let failed = |why: String| Failure::new(Exit::Failure, why, "", "");
-                    let image = source.image(&source.get(&record).await?).await?;
-                    let image = as_inspected(image, setup.region).map_err(failed)?;
-                    let (runner, _) = Box::pin(replayer.load("heatmap", &setup)).await?;
-                    output::json(&runner.predict(&image, with_heatmap()).await.map_err(failed)?.0)?;
-                }
+                output::json(&replays)?;
             }
-            Ok(Exit::Ok)
-        })
-    }
+            Order::Heatmap { record, setup } => {
+                let failed = |why: String| Failure::new(Exit::Failure, why, "", "");
+                let image = source.image(&source.get(&record).await?).await?;
+                let image = as_inspected(image, setup.region).map_err(failed)?;
+                let (runner, _) = Box::pin(replayer.load("heatmap", &setup)).await?;
+                output::json(&runner.predict(&image, with_heatmap()).await.map_err(failed)?.0)?;
+            }
+        }
+        Ok(Exit::Ok)
+    })
 }
 
 struct Replayer<'a> {

@@ -1,9 +1,7 @@
 //! The flags that switch a model's checks.
 
 use clap::Args;
-use lineside_teach::{Earlier, Plan, Switches};
-
-use crate::exit::{Exit, Failure};
+use lineside_teach::Switches;
 
 /// A check without a flag stays as the version before had it.
 #[derive(Debug, Args)]
@@ -28,20 +26,16 @@ pub(super) struct CheckArgs {
     no_presence: bool,
     /// Also teach the good images that lie far from all others
     #[arg(long)]
-    keep_odd: bool,
+    pub(super) keep_odd: bool,
 }
 
 impl CheckArgs {
-    pub(super) fn plan(&self, earlier: Option<Earlier>) -> Result<Plan, Failure> {
+    pub(super) fn switches(&self) -> Switches {
         let switch = |on: bool, off: bool| (on || off).then_some(on);
-        let switches = Switches {
+        Switches {
             surface: switch(self.surface, self.no_surface),
             colour: switch(self.colour, self.no_colour),
             presence: switch(self.presence, self.no_presence),
-        };
-        Plan::new(switches, self.keep_odd, earlier).ok_or_else(|| {
-            let remedy = "switch one on: --surface, --colour or --presence";
-            Failure::new(Exit::Usage, "no check is on", "every part would pass", remedy)
-        })
+        }
     }
 }

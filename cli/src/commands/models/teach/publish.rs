@@ -1,12 +1,11 @@
 //! Compares a taught version with the serving one, and pushes it if nothing speaks against that.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::collections::BTreeSet;
 
 use lineside_client::Client;
 use lineside_node::{Opening, Sha256};
 use lineside_records::{Filter, InspectionRecord, Verdict};
-use lineside_teach::Examples;
-use lineside_teach_engine::{comparison::Report, store::Store};
+use lineside_teach_engine::{comparison::Report, store::Store, teaching::Taught};
 use lineside_wire::{MemberRow, ModelInfo, ModelName, ModelVersion, method};
 use serde::Serialize;
 
@@ -32,11 +31,7 @@ pub(super) struct Publisher<'a> {
     pub(super) config: &'a Config,
     pub(super) opening: &'a Opening,
     pub(super) store: &'a Store,
-    pub(super) examples: &'a Examples,
-    /// The version's files.
-    pub(super) folder: PathBuf,
-    /// Records with the verdict NOK that taught as bad images, and pass.
-    pub(super) newly_missed: Vec<String>,
+    pub(super) taught: &'a Taught,
 }
 
 /// What became of a version.
@@ -50,11 +45,7 @@ pub(super) struct Publication {
 }
 
 impl Publisher<'_> {
-    /// Calls `before_push` once it is certain that the version is pushed.
-    pub(super) fn publish(
-        &self,
-        before_push: impl FnOnce() -> Result<(), Failure>,
-    ) -> Result<Publication, Failure> {
+    pub(super) fn publish(&self) -> Result<Publication, Failure> {
         let (name, format) = (&self.args.name, self.args.common.format());
         let mut publication = Publication::default();
         let connect = || self.args.common.connect.clone();
@@ -67,8 +58,8 @@ impl Publisher<'_> {
                 .try_for_each(|report| output::data(format_args!("\n{}", Text(report))))?;
         }
         if publication.objections.is_empty() || self.args.accept {
-            before_push()?;
-            let upload = Upload::of(&self.folder, Some(name.clone()))?;
+            self.taught.keep_images(self.store)?;
+            let upload = Upload::of(&self.taught.folder, Some(name.clone()))?;
             // A new connection: unloading both versions and reading the files has blocked this thread for seconds.
             connect().run_for(Some(method::MODELS_OFFER), async |client| {
                 publication.pushed = Some(Box::pin(upload.push(client, format)).await?);
@@ -81,10 +72,11 @@ impl Publisher<'_> {
     /// Asks again what serves: somebody may have pushed meanwhile.
     async fn examine(&self, client: &Client, found: &mut Publication) -> Result<(), Failure> {
         let (name, rows) = (&self.args.name, members(client).await?.members);
-        if !self.newly_missed.is_empty() {
-            found
-                .objections
-                .push(format!("it passes bad images that were NOK: {}", output::first(&self.newly_missed)));
+        if !self.taught.newly_missed.is_empty() {
+            found.objections.push(format!(
+                "it passes bad images that were NOK: {}",
+                output::first(&self.taught.newly_missed)
+            ));
         }
         let Some(serving) = Box::pin(serving::find(client, name, self.store.work())).await? else {
             if models(&rows).any(|model| model.name == *name) {
@@ -138,7 +130,7 @@ impl Publisher<'_> {
                 "",
             ));
         }
-        let candidate = Candidate::Path(self.folder.clone());
+        let candidate = Candidate::Path(self.taught.folder.clone());
         let subject = Subject {
             name: &self.args.name,
             replayed,
@@ -151,7 +143,7 @@ impl Publisher<'_> {
         let mut comparer = None;
         for record in &records {
             let image = source.image(record).await?;
-            if self.examples.contains(&Sha256::of(&image)) {
+            if self.taught.examples.contains(&Sha256::of(&image)) {
                 continue;
             }
             let comparer = match &mut comparer {
