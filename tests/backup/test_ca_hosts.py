@@ -2,6 +2,7 @@
 
 import pytest
 from harness import Member
+from test_backup import secret
 
 KEYS = ["burst", "recent", "attempts_max"]
 
@@ -41,3 +42,7 @@ def test_changes_on_both_sides_of_a_partition_converge(tmp_path):
             merged = [{"burst": burst, "recent": 7, "attempts_max": 5} for burst in [701, 702]]
             press.wait_until(lambda: settings(press) == settings(weld) in merged)
             press.wait_until(lambda: all(accepted(member, [anna, bert, carl]) == [carl] for member in [press, weld]))
+            # Each host has its own copy of the key.
+            encrypted = press.run("certs", "passphrase", "--passphrase-file", secret(tmp_path / "ca", "seven blue trays"))
+            assert "The key on weld is unchanged" in encrypted.stderr, encrypted
+            assert "press was a CA host" in weld.run("certs", "revoke", "press").stderr
