@@ -180,7 +180,7 @@ impl Stations {
         before: StationList,
     ) -> Result<(), Fault> {
         let counter = revision.and_then(|id| id.split_once('-')?.0.parse().ok()).unwrap_or(0);
-        let change = PairChange::Settings { text, counter, changed: [format!("stations.{station}")].into() };
+        let change = PairChange::settings(text, counter, [format!("stations.{station}")].into());
         change.confirm_at(&self.directory, Some(before)).await
     }
 

@@ -198,12 +198,7 @@ pub(in crate::commands) async fn push(
         // An unsigned push has no revision, and changes only this member.
         if let Some(id) = push.id() {
             let changed = checked.into_values().flat_map(|result| result.live).collect();
-            stations::confirm(
-                client,
-                PairChange::Settings { text, counter: id.counter, changed },
-                Some(before),
-            )
-            .await?;
+            stations::confirm(client, PairChange::settings(text, id.counter, changed), Some(before)).await?;
         }
         Box::pin(warn_of_addresses(client, text)).await;
     }

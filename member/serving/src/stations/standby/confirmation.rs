@@ -54,6 +54,7 @@ pub(super) struct ModelInUse {
 #[non_exhaustive]
 pub enum PairChange<'a> {
     /// Pushed settings.
+    #[non_exhaustive]
     Settings {
         /// The pushed file.
         text: &'a str,
@@ -68,7 +69,12 @@ pub enum PairChange<'a> {
     Withdrawn(&'a ModelName, &'a BTreeSet<ModelVersion>),
 }
 
-impl PairChange<'_> {
+impl<'a> PairChange<'a> {
+    /// Makes [`Self::Settings`].
+    pub const fn settings(text: &'a str, counter: u64, changed: BTreeSet<String>) -> Self {
+        Self::Settings { text, counter, changed }
+    }
+
     /// Waits for the pairs that the change affects. `list` returns the stations as they are now. Settings can dissolve a
     /// pair, and so need those from `before` the change.
     ///
