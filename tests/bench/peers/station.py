@@ -48,7 +48,9 @@ class Exchange:
 def relay(listener: socket.socket, port: int, log: Connection) -> None:
     """Times one connection. A station has one request under way, and loopback does not split so short a message."""
     exchanges = []
-    with listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as plc:
+    # A station that stops during a poll resets the connection.
+    stop = contextlib.suppress(ConnectionError)
+    with listener.accept()[0] as client, socket.create_connection(("127.0.0.1", port)) as plc, stop:
         while request := client.recv(4096):
             sent = time.perf_counter()
             plc.sendall(request)
