@@ -44,6 +44,7 @@ pub(crate) mod problems;
 
 mod backup;
 mod compat;
+mod guest;
 mod lifecycle;
 
 use lineside_certs::Token;

@@ -9,6 +9,7 @@
 
 #![expect(missing_docs, reason = "items are public for the member's other crates only")]
 
+mod audit;
 pub mod gateway;
 pub mod quality;
 pub mod records;

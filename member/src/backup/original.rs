@@ -22,7 +22,7 @@ use lineside_wire::{Empty, MembersResult, NodeId, Standing, decode_part, method}
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::lifecycle::settings_prefetch::Guest;
+use crate::guest::Guest;
 
 /// In the data directory, from a restore until the original is revoked.
 const FILE: &str = "state/original.json";

@@ -155,7 +155,13 @@ impl Restore {
         let identity = identity.or_fail(FailureKind::Config, "the backup's identity cannot be used", "")?;
         let credentials =
             Credentials::new(Arc::new(identity), Clock::kept_in(&self.staged.path().join(STATE_DIRECTORY)));
-        crate::runtime()?.block_on(original.check_gone(&credentials, NOTHING_RESTORED))
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.or_fail(
+            FailureKind::Failed,
+            NOTHING_RESTORED,
+            "raise the system's limit of open files",
+        )?;
+        runtime.block_on(original.check_gone(&credentials, NOTHING_RESTORED))
     }
 
     /// Checks that a restore may use the data directory.

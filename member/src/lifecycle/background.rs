@@ -154,7 +154,7 @@ impl RunningMember {
         }
         let node = self.node.as_ref().map(Node::service);
         let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone(), node);
-        directory.follow_pushes(&self.service);
+        directory.follow_pushes(self.service.settings.clone(), self.service.pieces.clone());
         drop(self.service.stations.set(Arc::downgrade(&directory)));
         if let Some(services) = &self.services {
             services.set_stations(&directory);

@@ -3,22 +3,19 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use lineside_certs::{Credentials, PeerIdentity};
+use lineside_certs::Credentials;
 use lineside_member_control::{
-    cluster::clock_skew,
     error::{FailureKind, MemberError, OrFail as _},
     pushed_settings::{SettingsStore, relay::fetch},
     roles::Roles,
 };
-use lineside_mesh::{Destination, Incoming, Mesh, MeshConfig, Outbound, Presence, Served, Service};
-use lineside_wire::{
-    ClusterId, Empty, Fault, FaultCode, Greeting, MembersResult, NodeId, PROTOCOL_VERSION, SettingsRevision,
-    Standing, decode_part, method,
-};
+use lineside_mesh::{Destination, Mesh, MeshConfig, Outbound};
+use lineside_wire::{Empty, MembersResult, NodeId, SettingsRevision, Standing, decode_part, method};
 use tokio::time::{Instant, timeout};
 
 use crate::{
     config::{Config, ConfigSource, Settings},
+    guest::Guest,
     lifecycle::bootstrap::{Bootstrap, IdentityOrigin},
 };
 
@@ -133,32 +130,5 @@ async fn ask(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
             // One that does not answer may be the only one with revisions.
             join_all(fetches).await.into_iter().collect()
         }
-    }
-}
-
-/// A caller that is no member yet, and serves nothing.
-pub(crate) struct Guest(pub(crate) ClusterId);
-
-impl Presence for Guest {
-    fn greeting(&self) -> Greeting {
-        Greeting {
-            protocol: PROTOCOL_VERSION,
-            cluster: self.0,
-            member: None,
-            clock_ms: clock_skew::clock_ms(),
-        }
-    }
-
-    fn met(&self, _peer: &PeerIdentity, _greeting: &Greeting, _remote: SocketAddr) {}
-
-    fn lost(&self, _node: NodeId) {}
-
-    fn gossip(&self, _from: NodeId, _packet: bytes::Bytes) {}
-}
-
-impl Service for Guest {
-    fn serve(&self, call: Incoming) -> Served {
-        call.reply.fail(&Fault::new(FaultCode::Unreachable, "this member is starting; try again"), None);
-        Served::Done
     }
 }

@@ -46,7 +46,7 @@ pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let outcome = match decode_part(&call.params) {
             Ok(request) if call.method == roles::RECORDS_QUERY => {
-                directory.query(request, &crate::rpc::service::author(&call), deadline).await
+                directory.query(request, &crate::audit::author(&call), deadline).await
             }
             Ok(request) => directory.ask_here(&request, deadline).await,
             Err(fault) => Err(fault),

@@ -45,6 +45,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{cluster_watch, holdings};
 use crate::{
+    audit::author,
     gateway::budgets,
     records,
     stations::{self, Directory, standby},
@@ -426,11 +427,6 @@ fn is_work(call: &Incoming) -> bool {
 
 fn changes_model(call: &Incoming) -> bool {
     matches!(call.method.as_str(), method::MODELS_OFFER | method::MODELS_ROLLBACK | method::MODELS_REMOVE)
-}
-
-/// The caller, as the audit log names it.
-pub(crate) fn author(call: &Incoming) -> String {
-    format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node)
 }
 
 fn starting() -> Fault {

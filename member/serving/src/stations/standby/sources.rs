@@ -12,7 +12,7 @@ use super::{
     confirmation::{ModelInUse, Running},
     revision::{Revision, SETTINGS, Stamp},
 };
-use crate::{rpc::service::MemberService, stations::Directory};
+use crate::stations::Directory;
 
 /// Where the counters of changes are.
 pub(crate) struct Sources {
@@ -22,10 +22,8 @@ pub(crate) struct Sources {
 
 impl Directory {
     /// Lets pairs order their revisions by what was pushed to this member. Without it, they compare only hashes.
-    pub fn follow_pushes(&self, service: &MemberService) {
-        drop(
-            self.sources.set(Sources { settings: service.settings.clone(), models: service.pieces.clone() }),
-        );
+    pub fn follow_pushes(&self, settings: SettingsRpc, models: Option<Arc<PieceServer>>) {
+        drop(self.sources.set(Sources { settings, models }));
     }
 
     /// A stamp has a counter only if the last command that this member knows of is in force.

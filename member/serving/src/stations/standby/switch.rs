@@ -25,7 +25,7 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Answers `stations.switch` over QUIC, where only members and administrators may call it.
 pub fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
     Served::Later(Box::pin(async move {
-        let by = crate::rpc::service::author(&call);
+        let by = crate::audit::author(&call);
         match async { directory.switch_for(&by, decode_part(&call.params)?).await }.await {
             Ok(active) => call.reply.answer(&active, None, PayloadBuilder::new()),
             Err(fault) => call.reply.fail(&fault, None),
