@@ -3,6 +3,9 @@
 /** How long one request is repeated, in milliseconds. */
 const PATIENCE = 120_000;
 
+/** The same while the gateway is busy. So is one with a full disk, and its message must not wait for long. */
+const BUSY_PATIENCE = 10_000;
+
 /** The least time between two retries, in milliseconds: a gallery's images would otherwise all return at once. */
 const SPACING = 200;
 
@@ -14,15 +17,15 @@ export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Sends again while the error has a `retryAfter`. @template T @param {() => Promise<T>} send @param {AbortSignal | null} [signal] @returns {Promise<T>} */
 export async function withRetries(send, signal) {
-  const deadline = performance.now() + PATIENCE;
+  const begun = performance.now();
   for (;;) {
     signal?.throwIfAborted();
     try {
       return await send();
     } catch (error) {
-      const [now, { retryAfter = Infinity }] = [performance.now(), /** @type {{retryAfter?: number}} */ (error)];
+      const [now, { retryAfter = Infinity, code = "" }] = [performance.now(), /** @type {{retryAfter?: number, code?: string}} */ (error)];
       const at = due.reduce((own, other) => (Math.abs(own - other) < SPACING ? other + SPACING : own), now + Math.max(retryAfter, SPACING));
-      if (at > deadline) throw error;
+      if (at - begun > (/^busy$/i.test(code) ? BUSY_PATIENCE : PATIENCE)) throw error;
       due = [...due.filter((other) => other > now), at].sort((a, b) => a - b);
       await pause(at - now);
     }

@@ -201,14 +201,23 @@ impl Cameras {
 
     /// Closes what earlier edits have left open. Another draft keeps its camera, unless that takes only one client.
     async fn make_room(&self, station: &StationConfig) {
-        let is_full = self.previews().len() >= PREVIEWS_MAX;
-        let oldest = self.previews().iter().filter(|it| is_full && it.is_of(station)).map(|it| it.used).min();
+        let displaced = self.displaced_by(station);
         self.close(|preview| {
             let is_in_the_way = station.camera.is_exclusive() && preview.settings.0.url == station.camera.url;
-            let is_left = WATCHED_FOR < preview.used.elapsed() || Some(preview.used) == oldest;
-            is_in_the_way || (preview.is_of(station) && is_left)
+            let is_left = preview.is_of(station) && WATCHED_FOR < preview.used.elapsed();
+            is_in_the_way || is_left || Some(preview.used) == displaced
         })
         .await;
+    }
+
+    /// At the limit, the last use of the preview that gives way. Another station keeps its newest one.
+    fn displaced_by(&self, station: &StationConfig) -> Option<Instant> {
+        let all = self.previews();
+        let is_spare = |one: &&Preview| {
+            one.is_of(station)
+                || all.iter().any(|other| other.station == one.station && one.used < other.used)
+        };
+        all.iter().filter(is_spare).map(|preview| preview.used).min().filter(|_| all.len() >= PREVIEWS_MAX)
     }
 
     pub(super) async fn release_idle(&self) {
