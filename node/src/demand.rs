@@ -73,6 +73,10 @@ impl<C> ParkedCalls<C> {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.waiting.values().flatten().map(|(deadline, _)| *deadline).min()
     }
+
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &VersionId> {
+        self.waiting.keys()
+    }
 }
 
 /// A loaded version, as far as its memory goes.

@@ -91,6 +91,11 @@ impl PendingLoads {
         self.lock().parked.is_awaited(id)
     }
 
+    /// A version of this model that calls wait for.
+    pub(crate) fn awaited_version(&self, name: &lineside_wire::ModelName) -> Option<VersionId> {
+        self.lock().parked.versions().find(|id| id.name == *name).cloned()
+    }
+
     /// The version is loaded, or cannot be: those who wait for it go on, or are told.
     pub(crate) fn done(&self, id: &VersionId, outcome: Result<(), &Fault>) {
         let calls = self.lock().parked.take(id);

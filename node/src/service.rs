@@ -310,7 +310,11 @@ impl NodeState {
         let on_demand = || self.loaded_models.on_demand_or_serving(&params.model, params.version);
         // A model that serves and rejects the call would reject it again.
         let pending_loads = self.pending_loads.as_ref().filter(|_| fault.code != FaultCode::InvalidParams);
-        match pending_loads.and_then(|pending_loads| Some((pending_loads, on_demand()?))) {
+        // Between one version's failure and the load of the one before, neither is listed as loadable. The call then
+        // waits with those that began the load, or looks again if that has just ended.
+        let under_way = || pending_loads.filter(|_| params.version.is_none())?.awaited_version(&params.model);
+        let version = || on_demand().or_else(under_way).or_else(on_demand);
+        match pending_loads.and_then(|pending_loads| Some((pending_loads, version()?))) {
             Some((pending_loads, id)) => pending_loads.take_in(call, &id, &self.orders),
             None => self.refuse(call.reply, fault),
         }
