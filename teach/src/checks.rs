@@ -1,6 +1,6 @@
 //! The checks of a taught model, and which of them are on. Pure.
 
-use std::fmt;
+use std::{fmt, iter};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +16,20 @@ pub enum Check {
     Presence,
 }
 
-/// How far one image is from the good ones, by each check in the order of [`Check::ALL`].
+/// A distance with a limit of its own. A check fails if one of its measures exceeds its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Measure {
+    /// The surface, by single patches: finds small, strong defects.
+    Patch,
+    /// The surface, by the means of 3 by 3 patches: finds wide, faint defects, which a few odd patches of good images hide.
+    Area,
+    Colour,
+    Presence,
+}
+
+/// How far one image is from the good ones, in the order of [`Measure`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Distances(pub(crate) [f32; 3]);
+pub(crate) struct Distances(pub(crate) [f32; 4]);
 
 /// Which checks the user has switched on or off. `None` leaves one as it was, or at its default.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +45,19 @@ pub struct Switches {
 impl Check {
     /// In the order of a report.
     pub const ALL: [Self; 3] = [Self::Surface, Self::Colour, Self::Presence];
+
+    pub(crate) fn measures(self) -> impl Iterator<Item = Measure> {
+        iter::once(self.main_measure()).chain((self == Self::Surface).then_some(Measure::Area))
+    }
+
+    /// The measure that finds odd images, and whose limit a report lists as the check's.
+    pub(crate) const fn main_measure(self) -> Measure {
+        match self {
+            Self::Surface => Measure::Patch,
+            Self::Colour => Measure::Colour,
+            Self::Presence => Measure::Presence,
+        }
+    }
 }
 
 impl fmt::Display for Check {
@@ -47,8 +71,8 @@ impl fmt::Display for Check {
 }
 
 impl Distances {
-    pub(crate) const fn of(self, check: Check) -> f32 {
-        self.0[check as usize]
+    pub(crate) const fn of(self, measure: Measure) -> f32 {
+        self.0[measure as usize]
     }
 }
 

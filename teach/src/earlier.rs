@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    checks::Check,
+    checks::{Check, Measure},
     examples::{Example, Label, Odd},
-    threshold::THRESHOLD,
+    threshold::{Calibration, THRESHOLD},
 };
 
-/// A serialised [`Report`](crate::Report), of this release or of 0.4.0.
+/// A serialised [`Report`](crate::Report), of this release or an earlier one.
 #[derive(Debug, Deserialize)]
 pub struct Earlier {
     /// The SHA-256 of its model's file.
@@ -22,6 +22,7 @@ pub struct Earlier {
     pub(crate) checks: Vec<Check>,
     #[serde(default)]
     limits: BTreeMap<Check, f32>,
+    area_limit: Option<f32>,
     #[serde(default)]
     odd: Vec<Odd>,
     good: Vec<Scored>,
@@ -44,7 +45,7 @@ pub(crate) struct Changes {
     pub(crate) images_removed: usize,
     pub(crate) checks_added: Vec<Check>,
     pub(crate) checks_removed: Vec<Check>,
-    /// Each limit over the earlier one: below 1 is stricter.
+    /// Each limit over the earlier one: below 1 is stricter. Of the surface's two limits, the one that changed more.
     pub(crate) limits: BTreeMap<Check, f32>,
     /// The images of both versions whose verdict has changed, bad ones first.
     pub(crate) now_passing: Vec<Example>,
@@ -57,7 +58,8 @@ impl Earlier {
     }
 
     /// Compares it with a model that has these limits and scores.
-    pub(crate) fn changes(&self, limits: &BTreeMap<Check, f32>, good: &[Scored], bad: &[Scored]) -> Changes {
+    pub(crate) fn changes(&self, calibration: &Calibration, good: &[Scored], bad: &[Scored]) -> Changes {
+        let Calibration { checks, limits, .. } = calibration;
         let threshold = self.threshold.unwrap_or(THRESHOLD);
         let before: BTreeMap<&str, (Label, bool)> = (self.good.iter().chain(&self.bad))
             .map(|image| (image.example.sha256.as_str(), (image.example.label, threshold < image.score)))
@@ -72,13 +74,20 @@ impl Earlier {
                 (true, true) | (false, false) => {}
             }
         }
-        let ratio = |(check, limit): (&Check, &f32)| Some((*check, limit / self.limits.get(check)?));
+        let ratio = |check: &Check| {
+            let ratios = check.measures().filter_map(|measure| {
+                let earlier =
+                    if measure == Measure::Area { self.area_limit? } else { *self.limits.get(check)? };
+                Some(limits[&measure] / earlier)
+            });
+            Some((*check, ratios.max_by(|one, other| one.ln().abs().total_cmp(&other.ln().abs()))?))
+        };
         Changes {
             images_added: good.len() + bad.len() - kept,
             images_removed: before.len() - kept,
-            checks_added: limits.keys().copied().filter(|check| !self.checks.contains(check)).collect(),
-            checks_removed: self.checks.iter().copied().filter(|check| !limits.contains_key(check)).collect(),
-            limits: limits.iter().filter_map(ratio).collect(),
+            checks_added: checks.iter().copied().filter(|check| !self.checks.contains(check)).collect(),
+            checks_removed: self.checks.iter().copied().filter(|check| !checks.contains(check)).collect(),
+            limits: checks.iter().filter_map(ratio).collect(),
             now_passing,
             now_rejected,
         }

@@ -2,7 +2,10 @@
 //!
 //! All three are made of the same nodes, so the scores of teaching are those that a node serves.
 
-use std::ops::{Range, RangeInclusive};
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+};
 
 use bytes::Bytes;
 use lineside_onnx::{
@@ -16,7 +19,7 @@ use lineside_wire::{Datatype, Tensor, teaching};
 use crate::{
     backbone::{Backbone, VECTOR_BYTES, WIDTH},
     bank::{Bank, worst_patches},
-    checks::{Check, Distances},
+    checks::{Check, Distances, Measure},
     layout::{Layout, PATCH, Span},
     threshold::Calibration,
     tones::{self, Envelope, HUES, LIGHTNESS, TONES, floats},
@@ -51,7 +54,8 @@ pub(crate) struct Reference {
 pub(crate) struct Match {
     /// Each patch's distance to the bank.
     pub(crate) patches: Vec<f32>,
-    surface: f32,
+    patch: f32,
+    area: f32,
     colour_anywhere: f32,
     colour_in_place: f32,
     pub(crate) presence: f32,
@@ -94,7 +98,8 @@ pub(crate) fn matcher(layout: &Layout, has_colour: bool) -> Vec<u8> {
         graph.input(name, FLOAT, &tones::shape(layout).map(Is));
     }
     let patches = distances(&mut graph, &[vectors, bank, penalties]);
-    let surface = worst(&mut graph, &patches, worst_patches(layout.patches()));
+    let areas = area_means(&mut graph, &patches, layout.grid);
+    let [patch, area] = [&patches, &areas].map(|map| worst(&mut graph, map, worst_patches(layout.patches())));
     let tones = Tones { layout, own, highest, lowest };
     let maps = [
         tones.colour(&mut graph, false),
@@ -102,8 +107,8 @@ pub(crate) fn matcher(layout: &Layout, has_colour: bool) -> Vec<u8> {
         tones.presence(&mut graph, has_colour),
     ];
     let [anywhere, in_place, presence] = maps.map(|map| worst(&mut graph, &map, WORST_CELLS));
-    let all = concat(&mut graph, &[patches, surface, anywhere, in_place, presence]);
-    output(&mut graph, &all, "distances", &[Is(layout.patches() as u64 + 4)]);
+    let all = concat(&mut graph, &[patches, patch, area, anywhere, in_place, presence]);
+    output(&mut graph, &all, "distances", &[Is(layout.patches() as u64 + 5)]);
     graph.into_model("matcher", &[], &[])
 }
 
@@ -115,20 +120,16 @@ pub(crate) fn model(
     calibration: &Calibration,
     proportions: Option<&RangeInclusive<f32>>,
 ) -> Vec<u8> {
-    let (mut graph, limits) = (OnnxGraph::default(), &calibration.limits);
+    let (mut graph, Calibration { checks, limits, .. }) = (OnnxGraph::default(), calibration);
     let pixels = pixels(&mut graph, layout);
-    let (has_colour, has_presence) =
-        (limits.contains_key(&Check::Colour), limits.contains_key(&Check::Presence));
-    // Each check's distances, their grid, and how many of them decide.
-    let mut checks = Vec::new();
-    if limits.contains_key(&Check::Surface) {
+    let (has_colour, has_presence) = (checks.contains(&Check::Colour), checks.contains(&Check::Presence));
+    let mut distance_maps = BTreeMap::new();
+    if checks.contains(&Check::Surface) {
         let vectors = backbone.add_to(&mut graph, &pixels, layout.grid);
         let bank = graph.floats(&[bank.count() as u64, WIDTH as u64], bank.vectors());
-        checks.push((
-            distances(&mut graph, &[&vectors, &bank]),
-            layout.grid,
-            worst_patches(layout.patches()),
-        ));
+        let patches = distances(&mut graph, &[&vectors, &bank]);
+        distance_maps.insert(Measure::Area, area_means(&mut graph, &patches, layout.grid));
+        distance_maps.insert(Measure::Patch, patches);
     }
     if has_colour || has_presence {
         let own = tones_of(&mut graph, &pixels);
@@ -136,31 +137,39 @@ pub(crate) fn model(
         let highest = graph.floats(&tones::shape(layout), &highest);
         let lowest = if has_presence { graph.floats(&tones::shape(layout), &lowest) } else { String::new() };
         let tones = Tones { layout, own: &own, highest: &highest, lowest: &lowest };
-        let colour = has_colour.then(|| tones.colour(&mut graph, has_presence));
-        let presence = has_presence.then(|| tones.presence(&mut graph, has_colour));
-        checks.extend(colour.into_iter().chain(presence).map(|map| (map, tones::cells(layout), WORST_CELLS)));
+        distance_maps.extend(has_colour.then(|| (Measure::Colour, tones.colour(&mut graph, has_presence))));
+        distance_maps
+            .extend(has_presence.then(|| (Measure::Presence, tones.presence(&mut graph, has_colour))));
     }
     let (mut scores, mut maps) = (Vec::new(), Vec::new());
-    for ((distances, grid, count), limit) in checks.into_iter().zip(limits.values()) {
-        let limit = graph.scalar(*limit);
-        let relative = graph.node("Div", &[&distances, &limit], &[]);
-        let worst = worst(&mut graph, &relative, count);
-        scores.push(squash(&mut graph, &worst));
-        maps.push(heatmap(&mut graph, &relative, grid, layout));
+    for check in checks {
+        let (grid, count) = match check {
+            Check::Surface => (layout.grid, worst_patches(layout.patches())),
+            Check::Colour | Check::Presence => (tones::cells(layout), WORST_CELLS),
+        };
+        let mut by_measure = Vec::new();
+        for measure in check.measures() {
+            let limit = graph.scalar(limits[&measure]);
+            let relative = graph.node("Div", &[&distance_maps[&measure], &limit], &[]);
+            by_measure.push(worst(&mut graph, &relative, count));
+            maps.push(heatmap(&mut graph, &relative, grid, layout));
+        }
+        let highest = maximum(&mut graph, &by_measure);
+        scores.push(squash(&mut graph, &highest));
     }
     let scores = concat(&mut graph, &scores);
     let score = graph.node("ReduceMax", &[&scores], &[]);
     output(&mut graph, &score, SCORE, &[Is(1)]);
 
-    let region = graph.node("Max", &Vec::from_iter(maps.iter().map(String::as_str)), &[]);
+    let region = maximum(&mut graph, &maps);
     let ([x, y], after) = (layout.map, |span: Span| i64::from(span.whole - span.start - span.length));
     let margins = graph.list(&[0, 0, y.start.into(), x.start.into(), 0, 0, after(y), after(x)]);
     let map = graph.node("Pad", &[&region, &margins], &[]);
     output(&mut graph, &map, HEATMAP, &planes(1, layout.map));
-    output(&mut graph, &scores, teaching::CHECKS_OUTPUT, &[Is(limits.len() as u64)]);
+    output(&mut graph, &scores, teaching::CHECKS_OUTPUT, &[Is(checks.len() as u64)]);
     let mut metadata = vec![
         (teaching::BAD_IMAGES_KEY, calibration.bad.len().to_string()),
-        (teaching::CHECKS_KEY, Vec::from_iter(limits.keys().map(Check::to_string)).join(",")),
+        (teaching::CHECKS_KEY, Vec::from_iter(checks.iter().map(Check::to_string)).join(",")),
         ("backbone", format!("{} (Meta, Apache-2.0)", Backbone::REPOSITORY)),
     ];
     let regions =
@@ -202,16 +211,16 @@ impl Reference {
 impl Match {
     pub(crate) fn read(output: &[u8]) -> Self {
         let values = floats(output);
-        let (patches, &[surface, colour_anywhere, colour_in_place, presence]) =
-            values.split_last_chunk::<4>().expect("the matcher ends with four distances");
-        Self { patches: patches.to_vec(), surface, colour_anywhere, colour_in_place, presence }
+        let (patches, &[patch, area, colour_anywhere, colour_in_place, presence]) =
+            values.split_last_chunk::<5>().expect("the matcher ends with five distances");
+        Self { patches: patches.to_vec(), patch, area, colour_anywhere, colour_in_place, presence }
     }
 
     /// As a model with these checks finds them.
     pub(crate) fn by(&self, checks: &[Check]) -> Distances {
         let colour =
             if checks.contains(&Check::Presence) { self.colour_in_place } else { self.colour_anywhere };
-        Distances([self.surface, colour, self.presence])
+        Distances([self.patch, self.area, colour, self.presence])
     }
 }
 
@@ -301,7 +310,17 @@ fn distances(graph: &mut OnnxGraph, inputs: &[&str]) -> String {
     graph.node("Relu", &[&distances], &[])
 }
 
-/// One check's heat map of the region.
+/// For each patch, the mean distance of the 3 by 3 patches around it.
+fn area_means(graph: &mut OnnxGraph, patches: &str, [columns, rows]: [u32; 2]) -> String {
+    let shape = graph.list(&[1, 1, rows.into(), columns.into()]);
+    let map = graph.node("Reshape", &[patches, &shape], &[]);
+    // Padding with zeros would hide a defect at the edge.
+    let margins = graph.list(&[0, 0, 1, 1, 0, 0, 1, 1]);
+    let padded = graph.node("Pad", &[&map, &margins], &[("mode", Text("edge"))]);
+    graph.node("AveragePool", &[&padded], &[("kernel_shape", Ints(&[3, 3]))])
+}
+
+/// One measure's heat map of the region.
 fn heatmap(graph: &mut OnnxGraph, relative: &str, [columns, rows]: [u32; 2], layout: &Layout) -> String {
     // Good patches lie not far below the limit. Without the fourth power, a defect would hardly stand out.
     let squared = graph.node("Mul", &[relative, relative], &[]);
@@ -330,6 +349,10 @@ fn flatten(graph: &mut OnnxGraph, values: &str) -> String {
 
 fn concat(graph: &mut OnnxGraph, lists: &[String]) -> String {
     graph.node("Concat", &Vec::from_iter(lists.iter().map(String::as_str)), &[("axis", Int(0))])
+}
+
+fn maximum(graph: &mut OnnxGraph, tensors: &[String]) -> String {
+    graph.node("Max", &Vec::from_iter(tensors.iter().map(String::as_str)), &[])
 }
 
 fn planes(channels: u64, [x, y]: [Span; 2]) -> [Length; 4] {

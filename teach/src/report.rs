@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{
     Example, Examples, Label, LeftOut, Region, THRESHOLD,
-    checks::Check,
+    checks::{Check, Measure},
     duplicates::near_duplicates,
     earlier::{Changes, Scored},
     examples::Odd,
@@ -40,6 +40,8 @@ pub struct Report {
     checks: Vec<Check>,
     /// For each of them, the distance at the chosen threshold.
     limits: BTreeMap<Check, f32>,
+    /// The surface's second limit, for the means of 3 by 3 patches; `None` without that check.
+    area_limit: Option<f32>,
     fixed_position: bool,
     /// The least and the most width over height that the model takes; `None` for any.
     proportions: Option<[f32; 2]>,
@@ -81,11 +83,16 @@ impl Report {
             proposed_region: lesson.proposed_region,
             patch_pixels: layout.patch_pixels(),
             part_ms: measured.part_time.as_micros() as f64 / 1000.0,
-            checks: calibration.limits.keys().copied().collect(),
-            limits: calibration.limits.clone(),
+            checks: calibration.checks.clone(),
+            limits: calibration
+                .checks
+                .iter()
+                .map(|check| (*check, calibration.limits[&check.main_measure()]))
+                .collect(),
+            area_limit: calibration.limits.get(&Measure::Area).copied(),
             fixed_position: lesson.is_fixed,
             proportions: lesson.proportions.as_ref().map(|range| [*range.start(), *range.end()]),
-            changes: plan.earlier.as_ref().map(|earlier| earlier.changes(&calibration.limits, &good, &bad)),
+            changes: plan.earlier.as_ref().map(|earlier| earlier.changes(calibration, &good, &bad)),
             odd: lesson.odd.clone(),
             missed_defects_unknown: bad.is_empty(),
             overlap: calibration.has_overlap(),

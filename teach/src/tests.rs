@@ -27,7 +27,7 @@ impl Runner for Images {
         assert_eq!(inputs(0, &self.features(0)?).len(), 6);
         let output = |image: &usize| {
             let surface = vec![self.all[*image].1; self.layout.patches() + 1];
-            Bytes::from_iter(surface.into_iter().chain([0.0; 3]).flat_map(f32::to_le_bytes))
+            Bytes::from_iter(surface.into_iter().chain([0.0; 4]).flat_map(f32::to_le_bytes))
         };
         Ok(images.iter().map(output).collect())
     }
@@ -112,6 +112,19 @@ fn teaching_again_says_what_has_changed() {
     for line in ["Images added: 1. Removed: 0.", "surface is 3 % lower", "now rejected: 1. image 18 (good)"] {
         assert!(text.contains(line), "{text}");
     }
+}
+
+#[test]
+fn change_of_the_surface_is_that_of_the_limit_which_changed_more() {
+    let (mut earlier, _) = Images::with(&[], &[]).teach(false, None);
+    let change = |earlier: &Value| {
+        Images::with(&[], &[]).teach(false, Some(earlier)).0["changes"]["limits"]["surface"].clone()
+    };
+    earlier["area_limit"] = json!(2.0 * earlier["area_limit"].as_f64().unwrap());
+    assert_eq!(change(&earlier), 0.5);
+    // A report of 0.5.0 has no such limit.
+    earlier.as_object_mut().unwrap().remove("area_limit");
+    assert_eq!(change(&earlier), 1.0);
 }
 
 #[test]

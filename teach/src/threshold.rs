@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::{
-    checks::{Check, Distances},
+    checks::{Check, Distances, Measure},
     limits::{GoodImages, REJECTED_ONE_IN, descending, usually_rejected},
     rate::Rate,
 };
@@ -13,11 +13,13 @@ use crate::{
 /// The score at the chosen limit.
 pub const THRESHOLD: f32 = 0.5;
 
-/// The scores of all images. An image has that of the check which is nearest to its limit, or farthest beyond it.
+/// The scores of all images. An image has that of the measure which is nearest to its limit, or farthest beyond it.
 #[derive(Debug)]
 pub(crate) struct Calibration {
-    /// For each check that is on, the distance that gets the score [`THRESHOLD`].
-    pub(crate) limits: BTreeMap<Check, f32>,
+    /// The checks that are on.
+    pub(crate) checks: Vec<Check>,
+    /// For each of their measures, the distance that gets the score [`THRESHOLD`].
+    pub(crate) limits: BTreeMap<Measure, f32>,
     /// Whether bad images have lowered one.
     is_lowered: bool,
     pub(crate) good: Vec<f32>,
@@ -38,14 +40,15 @@ pub(crate) struct Threshold {
 
 impl Calibration {
     pub(crate) fn new(good: &GoodImages<'_>, bad: &[Distances]) -> Self {
-        let limits = good.limits(bad);
+        let (checks, limits) = (good.checks.to_vec(), good.limits(bad));
         let score = |image: &Distances| {
-            let relative = limits.iter().map(|(check, limit)| image.of(*check) / limit).fold(0.0, f32::max);
+            let relative =
+                limits.iter().map(|(measure, limit)| image.of(*measure) / limit).fold(0.0, f32::max);
             relative / (relative + 1.0)
         };
         let is_lowered = limits != good.limits(&[]);
         let [good, bad] = [good.distances, bad].map(|images| Vec::from_iter(images.iter().map(score)));
-        Self { limits, is_lowered, good, bad }
+        Self { checks, limits, is_lowered, good, bad }
     }
 
     /// Whether no threshold separates good and bad.
@@ -101,8 +104,8 @@ mod tests {
     use super::*;
 
     fn of_surface(good: &[f32], bad: &[f32]) -> Calibration {
-        let [good, bad] =
-            [good, bad].map(|all| Vec::from_iter(all.iter().map(|surface| Distances([*surface, 0.0, 0.0]))));
+        let [good, bad] = [good, bad]
+            .map(|all| Vec::from_iter(all.iter().map(|surface| Distances([*surface, 0.0, 0.0, 0.0]))));
         Calibration::new(&GoodImages { distances: &good, checks: &[Check::Surface], is_fixed: false }, &bad)
     }
 
@@ -119,7 +122,7 @@ mod tests {
     fn one_odd_good_image_does_not_decide() {
         let with_odd = [good(), vec![0.9]].concat();
         for bad in [&[][..], &[0.8], &[0.05]] {
-            assert!(of_surface(&with_odd, bad).limits[&Check::Surface] < 0.4, "{bad:?}");
+            assert!(of_surface(&with_odd, bad).limits[&Measure::Patch] < 0.4, "{bad:?}");
         }
     }
 
@@ -141,7 +144,7 @@ mod tests {
     }
 
     /// Steps of a hundredth give ties, and each check's own range gives images that only it sees.
-    fn images(hundredths: [u16; 3], count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Distances>> {
+    fn images(hundredths: [u16; 4], count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Distances>> {
         let image = hundredths.map(|end| 0..end);
         vec(image.prop_map(|all| Distances(all.map(|one| f32::from(one) / 100.0))), count)
     }
@@ -149,19 +152,19 @@ mod tests {
     proptest! {
         #[test]
         fn more_bad_images_never_pass_a_part_that_failed(
-            good in images([30, 5, 10], 8..60), bad in images([40, 12, 25], 1..20), known in 0_usize..20,
+            good in images([30, 15, 5, 10], 8..60), bad in images([40, 20, 12, 25], 1..20), known in 0_usize..20,
             checks in subsequence(Check::ALL.to_vec(), 1..=3), is_fixed in any::<bool>(),
         ) {
             let good = GoodImages { distances: &good, checks: &checks, is_fixed };
             let before = Calibration::new(&good, &bad[..known.min(bad.len())]);
             let after = Calibration::new(&good, &bad);
             // Also for the images that are only now known to be bad.
-            let failed = |image: &Distances| before.limits.iter().any(|(check, limit)| *limit < image.of(*check));
+            let failed = |image: &Distances| before.limits.iter().any(|(measure, limit)| *limit < image.of(*measure));
             for (image, score) in bad.iter().zip(&after.bad) {
                 prop_assert!(!failed(image) || THRESHOLD <= *score);
             }
             prop_assert!(failing(&before.bad).iter().all(|at| THRESHOLD < after.bad[*at]));
-            prop_assert!(after.limits.iter().all(|(check, limit)| *limit <= before.limits[check]));
+            prop_assert!(after.limits.iter().all(|(measure, limit)| *limit <= before.limits[measure]));
             let anyway = failing(&Calibration::new(&good, &[]).good).len();
             prop_assert!(failing(&after.good).len() <= anyway + good.distances.len() / REJECTED_ONE_IN);
         }
