@@ -1,4 +1,4 @@
-"""What a taught model finds and costs: `just bench teach`. Takes about half an hour."""
+"""What a taught model finds and costs, beside an earlier release: `just bench teach [FOLDER...]`."""
 
 import argparse
 import ctypes
@@ -26,13 +26,16 @@ from recipes import parts
 
 CORES = len(os.sched_getaffinity(0))
 CELLS = ROOT / "target/elpv/elpv_dataset/data"
-DRAWS, ROUNDS = 5, 3
+DRAWS, ROUNDS = 10, 3
 TAUGHT_GOOD, TAUGHT_BAD, TESTED = 30, 10, 100
-# Drawn assemblies: draws, good images of each, and test images of each kind in each.
-ASSEMBLY_DRAWS, ASSEMBLY_GOOD, ASSEMBLY_TESTED = 3, 20, 12
+# Drawn assemblies: the good images of a draw, and its test images of each kind.
+ASSEMBLY_GOOD, ASSEMBLY_TESTED = 20, 4
 # The constants of the method were chosen on seeds below this one, and not on the fuse box.
 ASSEMBLY_SEED = 10_000
-RELEASE = "0fd72e1"
+RELEASE = "2bf49e9"
+# Half of a folder's good images teach, and teaching needs ten.
+FOLDER_GOOD_MIN = 20
+IMAGE_SUFFIXES = {".jpg", ".jpeg", ".png", ".bmp", ".tif", ".tiff"}
 CAMERA = (2448, 2048)
 M_MMAP_THRESHOLD = -3
 
@@ -66,20 +69,35 @@ def cells() -> tuple[list[Path], list[Path]]:
 
 def sample_parts(home: Path) -> tuple[list[Path], list[Path]]:
     random, found = np.random.default_rng(1), list[list[Path]]([[], []])
-    for at in range(600):
+    for at in range(160):
         label = at % 2 * (1 + at // 2 % 4)
         found[at % 2].append(home / f"part-{at}.png")
         Image.fromarray(parts.render(label, random)).save(found[at % 2][-1])
     return found[0], found[1]
 
 
-def draw(seed: int, good: list[Path], bad: list[Path]) -> Draw:
-    random = np.random.default_rng(seed)
-    good, bad = ([files[at] for at in random.permutation(len(files))] for files in (good, bad))
-    return Draw(good[:TAUGHT_GOOD], bad[:TAUGHT_BAD], good[-TESTED:], bad[-TESTED:])
+def labelled(folder: Path) -> tuple[list[Path], list[Path]]:
+    """The images below `folder/good` and `folder/bad`."""
+    files = [sorted(file for file in (folder.resolve() / label).rglob("*") if file.is_file()) for label in ("good", "bad")]
+    good, bad = ([file for file in some if file.suffix.lower() in IMAGE_SUFFIXES] for some in files)
+    for file in sorted({*files[0], *files[1]} - {*good, *bad}):
+        print(f"skipped {file}: it is no JPEG, PNG, BMP or TIFF file")
+    if len(good) < FOLDER_GOOD_MIN or not bad:
+        raise SystemExit(f"{folder} has {len(good)} images in good/ and {len(bad)} in bad/; it needs {FOLDER_GOOD_MIN} and 1")
+    return good, bad
 
 
-def teach(binary: Path, home: Path, good: Sequence[Path], bad: Sequence[Path] = ()) -> Taught:
+def draws(good: list[Path], bad: list[Path], taught_bad: int) -> list[Draw]:
+    """Random splits into images that teach, and others that test."""
+    found, taught_good = [], min(TAUGHT_GOOD, len(good) // 2)
+    for seed in range(DRAWS):
+        random = np.random.default_rng(seed)
+        goods, bads = ([files[at] for at in random.permutation(len(files))] for files in (good, bad))
+        found.append(Draw(goods[:taught_good], bads[:taught_bad], goods[taught_good:][-TESTED:], bads[taught_bad:][-TESTED:]))
+    return found
+
+
+def teach(binary: Path, home: Path, good: Sequence[Path], bad: Sequence[Path] = (), flags: Sequence[str] = ()) -> Taught:
     """Writes the model `taught` into `home/models`, from an empty data directory."""
     shutil.rmtree(home, ignore_errors=True)
     command: list[str | Path] = [binary, "models", "teach", "taught", "--to", home / "models", "--data-dir", home / "data"]
@@ -87,11 +105,14 @@ def teach(binary: Path, home: Path, good: Sequence[Path], bad: Sequence[Path] = 
         if files:
             (home / name).mkdir(parents=True)
             command += [f"--{name}", home / name]
-        for file in files:
-            (home / name / file.name).symlink_to(file)
+        # Files of different subfolders can share a name.
+        for at, file in enumerate(files):
+            (home / name / f"{at}-{file.name}").symlink_to(file)
     begun = time.perf_counter()
     # Not getrusage: a child of this process would start with its peak.
-    done = subprocess.run(["/usr/bin/time", "--format=%M", *command, "--json"], capture_output=True, text=True, check=True)
+    done = subprocess.run(["/usr/bin/time", "--format=%M", *command, *flags, "--json"], capture_output=True, text=True)
+    if done.returncode != 0:
+        raise SystemExit(f"teaching failed: {done.stdout}{done.stderr}")
     seconds, peak_kb = time.perf_counter() - begun, int(done.stderr.split()[-1])
     return Taught(json.loads(done.stdout)["report"], home / "models/taught/1/model.onnx", seconds, peak_kb / 1000)
 
@@ -105,7 +126,7 @@ def scores(member: Member, files: Sequence[Path]) -> list[float]:
 
     def score(file: Path) -> float:
         response = member.post("/v2/models/taught/predict", file.read_bytes())
-        assert response.status == 200 or b"IMAGE_CHECK_FAILED" in response.body, response
+        assert response.status == 200 or b"IMAGE_CHECK_FAILED" in response.body, (file, response)
         return float(response.json()["anomaly"]["score"]) if response.status == 200 else 1.0
 
     with ThreadPoolExecutor(CORES) as pool:
@@ -139,27 +160,41 @@ def patchcore(images: Draw, backbone: str) -> float:
     return auroc(*([run(file).pred_score.item() for file in files] for files in (images.test_good, images.test_bad)))
 
 
-def quality(binary: Path, home: Path, name: str, files: tuple[list[Path], list[Path]], peer: str | None) -> None:
-    print(f"\n{name}: draw, AUROC, PatchCore's, missed at 10 % false rejects,")
-    print("and for good rejected and bad missed: in the test (reported interval)")
-    rows = []
-    for seed in range(DRAWS):
-        images = draw(seed, *files)
-        report = teach(binary, home / "run", images.good, images.bad).report
-        with serving(binary, home / "run") as member:
-            member.wait_for_models(["taught"])
-            good, bad = scores(member, images.test_good), scores(member, images.test_bad)
-        [chosen] = [row for row in report["thresholds"] if row["chosen"]]
-        shares = [float(np.mean(np.greater(good, 0.5))), float(np.mean(np.less_equal(bad, 0.5)))]
-        rates = list(zip(shares, [chosen["good_rejected"], chosen["bad_missed"]], strict=True))
-        is_within = all(rate["low"] <= share <= rate["high"] for share, rate in rates)
-        at_a_tenth = float(np.mean(np.less_equal(bad, np.quantile(good, 0.9))))
-        rows.append([auroc(good, bad), patchcore(images, peer) if peer else np.nan, *shares, float(is_within), at_a_tenth])
-        told = "  ".join(f"{share:.0%} ({rate['low']:.0%} to {rate['high']:.0%})" for share, rate in rates)
-        print(f"{seed}  {rows[-1][0]:.1f}  {rows[-1][1]:.1f}  {at_a_tenth:.1%}  {told}", flush=True)
-    ours, theirs, rejected, missed, within, at_a_tenth = np.mean(rows, axis=0)
-    print(f"mean  {ours:.1f}  {theirs:.1f}  {at_a_tenth:.1%}  {rejected:.0%}  {missed:.0%}", end="; ")
-    print(f"both rates within in {within * DRAWS:.0f} of {DRAWS}")
+def error_rates(binary: Path, home: Path, images: Draw, report: dict[str, Any]) -> dict[str, float]:
+    """Tests the model that was taught into `home`. All figures are per cent."""
+    with serving(binary, home) as member:
+        member.wait_for_models(["taught"])
+        good, bad = (np.array(scores(member, files)) for files in (images.test_good, images.test_bad))
+    [forecast] = [row["good_rejected"] for row in report["thresholds"] if row["chosen"]]
+    rejected = np.mean(good > 0.5)
+    shares = {
+        "missed at 5 % false rejects": np.mean(bad <= np.quantile(good, 0.95)),
+        "missed": np.mean(bad <= 0.5),
+        "good rejected": rejected,
+        "forecast's upper end": forecast["high"],
+        "draws inside the forecast": forecast["low"] <= rejected <= forecast["high"],
+    }
+    return {"AUROC": auroc(list(good), list(bad))} | {name: 100 * float(share) for name, share in shares.items()}
+
+
+def quality(binary: Path, released: Path, home: Path, name: str, splits: list[Draw], peer: str | None) -> None:
+    """Both programs teach from the same images. Where this one proposes a region, both teach again with it."""
+    results, run = dict[str, list[dict[str, float]]](), home / "run"
+    for images in splits:
+        region = None
+        for label, program in [("this build", binary), (RELEASE, released)]:
+            report = teach(program, run, images.good, images.bad).report
+            results.setdefault(label, []).append(error_rates(binary, run, images, report))
+            if region := report.get("proposed_region", region):
+                report = teach(program, run, images.good, images.bad, ["--region", ",".join(map(str, region))]).report
+                results.setdefault(f"{label}, proposed region", []).append(error_rates(binary, run, images, report))
+        if peer:
+            results.setdefault("PatchCore", []).append({"AUROC": patchcore(images, peer)})
+    for label, rows in results.items():
+        print(f"\n{name}, {label}: per cent, mean (range) of {len(rows)} draws")
+        for figure in rows[0]:
+            values = [row[figure] for row in rows]
+            print(f"  {figure:28} {np.mean(values):5.1f} ({min(values):.0f} to {max(values):.0f})", flush=True)
 
 
 def drawn(home: Path, name: str, kind: str, seeds: range) -> list[Path]:
@@ -172,11 +207,11 @@ def drawn(home: Path, name: str, kind: str, seeds: range) -> list[Path]:
 def components(binary: Path, home: Path) -> None:
     """From good images alone, none of which has a disturbance."""
     kinds = [*assemblies.FAULTS, "none", *assemblies.DISTURBANCES]
-    print(f"\ndrawn assemblies, not OK of {ASSEMBLY_DRAWS * ASSEMBLY_TESTED} each: {', '.join(kinds)}")
+    print(f"\ndrawn assemblies with {binary.name}, not OK of {DRAWS * ASSEMBLY_TESTED} each: {', '.join(kinds)}")
     totals = np.zeros(len(kinds))
     for name in assemblies.ASSEMBLIES:
         counts = np.zeros(len(kinds), int)
-        for first in range(ASSEMBLY_SEED, ASSEMBLY_SEED + 1000 * ASSEMBLY_DRAWS, 1000):
+        for first in range(ASSEMBLY_SEED, ASSEMBLY_SEED + 1000 * DRAWS, 1000):
             teach(binary, home / "run", drawn(home, name, "", range(first, first + ASSEMBLY_GOOD)))
             with serving(binary, home / "run") as member:
                 member.wait_for_models(["taught"])
@@ -186,7 +221,7 @@ def components(binary: Path, home: Path) -> None:
                     counts[at] += np.greater(scores(member, files), 0.5).sum()
         print(name, *counts, sep="  ", flush=True)
         totals += counts
-    shares, faults = totals / (len(assemblies.ASSEMBLIES) * ASSEMBLY_DRAWS * ASSEMBLY_TESTED), len(assemblies.FAULTS)
+    shares, faults = totals / (len(assemblies.ASSEMBLIES) * DRAWS * ASSEMBLY_TESTED), len(assemblies.FAULTS)
     print(f"caught: wrong colour {shares[0]:.1%}; missing, moved or swapped {shares[1:faults].mean():.1%}")
     print(f"good ones rejected: as taught {shares[faults]:.1%}, disturbed {shares[faults + 1 :].mean():.1%}")
 
@@ -239,14 +274,14 @@ def one_part(binary: Path, home: Path) -> None:
     print(f"\none part over HTTP {whole:.0f} ms, the backbone alone {alone:.0f} ms: {whole / alone:.2f}")
 
 
-def against_release(binary: Path, home: Path) -> None:
-    """One part with all three checks, against the model that 0.4.0 teaches from the same images. Both run on one thread."""
-    released = Path(subprocess.run([ROOT / "tests/released/binary", RELEASE], stdout=subprocess.PIPE, text=True).stdout.strip())
-    if not released.is_file():
-        raise SystemExit("the time of one part is not measured: it needs that binary")
+def against_release(binary: Path, released: Path, home: Path) -> None:
+    """Teaching's peak memory, and the time of one part with all three checks on one thread."""
     *good, part = drawn(home, "board", "", range(ASSEMBLY_SEED, ASSEMBLY_SEED + 51))
-    for name, program in [("new", binary), ("old", released)]:
-        settings = teach(program, home / name, good).model.with_name("model.toml")
+    for _ in range(ROUNDS):
+        now, before = teach(binary, home / "new", good), teach(released, home / "old", good)
+        print(f"teaching's peak {now.peak_mb:.0f} MB, with {RELEASE} {before.peak_mb:.0f} MB: {now.peak_mb / before.peak_mb:.2f}")
+    for taught in (now, before):
+        settings = taught.model.with_name("model.toml")
         settings.write_text(settings.read_text() + "\n[instances]\nthreads = 1\n")
     with serving(released, home / "old") as member:
         member.wait_for_models(["taught"])
@@ -255,27 +290,39 @@ def against_release(binary: Path, home: Path) -> None:
     with serving(binary, home / "new") as member:
         member.wait_for_models(["taught", "released"])
         new, old = (partial(member.call, f"/v2/models/{name}/predict", part.read_bytes()) for name in ["taught", "released"])
-        assert old()["anomaly"]["score"] == expected, "a model of 0.4.0 has another score"
+        assert old()["anomaly"]["score"] == expected, f"a model of {RELEASE} has another score"
         ours, theirs = np.median([(seconds(new), seconds(old)) for _ in range(60)], axis=0) * 1000
-    print(f"\none part {ours:.0f} ms, with 0.4.0's model {theirs:.0f} ms: {ours / theirs:.2f}")
+    print(f"\none part {ours:.0f} ms, with {RELEASE}'s model {theirs:.0f} ms: {ours / theirs:.2f}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("folders", nargs="*", type=Path, help="measure only these, each with images in good/ and bad/")
     parser.add_argument("--binary", type=Path, default=ROOT / "target/release/lineside")
-    parser.add_argument("--peer", default="wide_resnet50_2", help="PatchCore's backbone; empty for no peer")
-    parser.add_argument("--only", choices=["cells", "parts", "assemblies", "cost", "one-part", "release"])
+    parser.add_argument("--peer", help="also run PatchCore with this backbone, such as wide_resnet50_2; installs PyTorch")
+    parser.add_argument("--only", choices=["cells", "parts", "assemblies", "assemblies-released", "cost", "one-part", "release"])
     arguments = parser.parse_args()
-    binary = arguments.binary.resolve()
+    if arguments.folders and arguments.only:
+        parser.error("--only chooses among the built-in measurements; give it or folders")
+    binary, folders = arguments.binary.resolve(), {str(folder): labelled(folder) for folder in arguments.folders}
+    released = Path(subprocess.run([ROOT / "tests/released/binary", RELEASE], stdout=subprocess.PIPE, text=True).stdout.strip())
+    if not released.is_file():
+        raise SystemExit("nothing is measured without that binary")
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory)
+        compare = partial(quality, binary, released, home)
+        for name, files in folders.items():
+            compare(name, draws(*files, taught_bad=0), arguments.peer)
+        if folders:
+            return
         steps: dict[str, Callable[[], None]] = {
-            "cells": lambda: quality(binary, home, "solar cells", cells(), arguments.peer),
-            "parts": lambda: quality(binary, home, "sample parts", sample_parts(home), None),
+            "cells": lambda: compare("solar cells", draws(*cells(), TAUGHT_BAD), arguments.peer),
+            "parts": lambda: compare("sample parts", draws(*sample_parts(home), TAUGHT_BAD), None),
             "assemblies": lambda: components(binary, home),
+            "assemblies-released": lambda: components(released, home),
             "cost": lambda: cost(binary, home),
             "one-part": lambda: one_part(binary, home),
-            "release": lambda: against_release(binary, home),
+            "release": lambda: against_release(binary, released, home),
         }
         for name, step in steps.items():
             if arguments.only in (None, name):
