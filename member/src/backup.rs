@@ -1,4 +1,4 @@
-//! A member's backups: what belongs to it, when the next one is due, and the restore of a lost one.
+//! A member's backups: their sources, their schedule, and restoring a lost member.
 
 mod original;
 mod restore;
@@ -15,12 +15,12 @@ pub(crate) use original::Original;
 pub use restore::{Restore, Restored};
 pub(crate) use schedule::BackupSchedule;
 
-/// What a member with these settings has outside its data directory. Touches no file but the usual settings file.
+/// Returns the backup sources outside the data directory. Accesses no file but the default settings file.
 #[must_use]
 pub fn backup_sources(config: &Config, source: &ConfigSource) -> Sources {
     let located = |path: &Path| absolute(path).unwrap_or_else(|_| path.to_owned());
     let data_dir = located(&config.data_dir());
-    // The CA's passphrase is no second lock if it lies beside the key.
+    // The CA's passphrase would protect nothing if it were backed up with the key.
     let named = config.files().into_iter().filter(|file| file.key != "certs.passphrase_file");
     let files = named.map(|file| (file.path.display().to_string(), located(&file.path)));
     Sources {

@@ -1,4 +1,4 @@
-//! Lets a machine call members before it takes part in the cluster.
+//! Lets a machine call members before it joins the cluster's gossip.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use lineside_member_control::cluster::clock_skew;
 use lineside_mesh::{Incoming, Presence, Served, Service};
 use lineside_wire::{ClusterId, Fault, FaultCode, Greeting, NodeId, PROTOCOL_VERSION};
 
-/// A caller that is no member yet, and serves nothing.
+/// A mesh endpoint that does not announce itself as a member, and rejects all calls.
 pub(crate) struct Guest(pub(crate) ClusterId);
 
 impl Presence for Guest {

@@ -1,4 +1,4 @@
-//! Health checks that take observation over time. Their results travel with this member's state as diagnostics.
+//! Health checks that observe trends over time. Their results are gossiped as diagnostics in this member's state.
 //!
 //! ```text
 //! roster ──► survey ─┬─► versions ──────┐
@@ -47,37 +47,35 @@ use survey::Survey;
 use versions::Differences;
 use waiting_jobs::WaitingJobs;
 
-/// Interval of the checks of models: short, so that few responses of two versions fall into one sample.
+/// Interval between model checks. Short, so that few responses fall into a sample that spans two versions.
 const MODELS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Interval of the checks of jobs, each of which is a query of their store.
+/// Interval between job checks, each of which queries the job store.
 const JOBS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval of the checks of upstreams. They send nothing, but each change of a message is gossiped.
+/// Interval between upstream checks. They send no requests, but each change of a message is gossiped.
 const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval of the checks of this machine, which read files.
+/// Interval between machine checks, which read files.
 const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The parts of a member that the checks read and report to.
+/// Runs the health checks, and publishes their diagnostics.
 pub(crate) struct HealthMonitor {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) discovery: Discovery,
     pub(crate) cluster_state: Arc<ClusterState>,
     pub(crate) addresses: AddressBook,
     pub(crate) clock: Clock,
-    /// The gateway, where there is one.
     pub(crate) gateway: Option<Arc<Services>>,
     /// Reads the state of the gateway's upstreams and routes.
     pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
-    /// The settings in force.
     pub(crate) settings: watch::Receiver<Arc<Config>>,
 }
 
 impl HealthMonitor {
     /// Keeps this member's diagnostics up to date, until it is aborted.
     pub(crate) async fn run(self) -> &'static str {
-        // Separate loops: a job store whose disk hangs must not stop the checks of models.
+        // Separate loops, so that a hung disk under the job store does not stall the model checks.
         tokio::join!(
             self.check_members(),
             self.check_jobs(),
@@ -138,9 +136,10 @@ impl HealthMonitor {
             });
             self.publish(subject::WEBHOOKS, webhooks.collect());
             self.publish(problem::BROKERS, brokers::diagnostics(&jobs.brokers()));
-            // The runner logs a store that fails; the last result stays.
+            // The job runner logs store failures. Keep the previous result.
             let Ok(mut wanted) = jobs.waiting_models().await else { continue };
-            // Such jobs wait for their turn at a target, or for an upstream whose problem is reported already.
+            // Jobs for routed models are queued for a target, or wait for an upstream whose problem is already
+            // reported.
             wanted.retain(|model| !gateway.shared.routing.covers(model));
             let roster = self.cluster_state.roster();
             self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
@@ -196,7 +195,7 @@ impl HealthMonitor {
         loop {
             sleep(MODELS_INTERVAL).await;
             let own = self.local.state();
-            // One that has joined, or has had peers, is in the right cluster.
+            // A member that has joined, or has had peers, is in the right cluster.
             let is_alone = own.authority
                 && self.cluster_state.is_complete()
                 && self.cluster_state.roster().rows().len() == 1
@@ -226,9 +225,9 @@ impl HealthMonitor {
 
     fn publish(&self, about: &str, mut diagnostics: Vec<Diagnostic>) {
         diagnostics.sort();
-        // As they are stored, or too long a list would never compare equal.
+        // Truncate as `set_diagnostics` does, or a long list would never compare equal.
         diagnostics.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
-        // The usual case, without the copy of the whole state that a change takes.
+        // Fast path: an update would clone the whole state.
         if self.local.state().diagnostics.iter().filter(|own| own.about == about).eq(&diagnostics) {
             return;
         }

@@ -15,29 +15,30 @@
 //! `systemd` ◄─ ready, keep-alives ─ `lifecycle::watchdog`; `member.drain`, `member.cordon` ─► `cordon`.
 //!
 //! This crate starts, reloads and stops a member (`lifecycle`), and watches its health (`health`, `problems`).
-//! `lineside-member-serving` has what serves requests, and `lineside-member-control` the cluster's state, the CA, model
+//! `lineside-member-serving` serves requests. `lineside-member-control` holds the cluster state, the CA, model
 //! distribution and pushed settings.
 //!
-//! # What a defect ends
+//! # Fault isolation
 //!
-//! A panic is told in the log with its place, and never more than this is lost:
+//! A panic is logged with its location, and is contained as follows:
 //!
-//! | where | what ends | what others see |
+//! | Fault location | What stops | Visible effect |
 //! |---|---|---|
-//! | a call's handler, a task of a connection between members | that connection | its calls are lost, and repeated elsewhere; the next dials anew |
-//! | a handshake with somebody who is no peer yet | that handshake | nothing |
-//! | an HTTP connection's task | that connection | it breaks |
-//! | a model's session | the run, whose callers are told; the session is opened anew, or the model is unavailable | another node serves |
-//! | a shard of the gateway, what keeps roster, gossip, certificates or orders up to date, the loader of the gateway | the member, in order | it leaves |
-//! | the gossip thread; it also counts as ended when it takes no turn for five seconds | the member, in order | it leaves, or is declared down |
-//! | the network's thread | the process | it is declared down |
-//! | the network's thread hangs | nothing by itself: systemd's watchdog ends the process | it is declared down |
+//! | A call handler, or a task of a mesh connection | That connection | Its calls fail over; the next call redials |
+//! | A handshake with an unauthenticated peer | That handshake | None |
+//! | The task of an HTTP connection | That connection | The connection breaks |
+//! | A model session | The run fails; the session reopens, or the model is unavailable | Another node serves |
+//! | A gateway shard, or the gateway's loader | The member, gracefully | It leaves |
+//! | A background task (roster, gossip, certificates, commands) | The member, gracefully | It leaves |
+//! | The gossip thread, also if stalled for five seconds | The member, gracefully | It leaves, or is declared down |
+//! | The network thread | The process | It is declared down |
+//! | A hung network thread | Nothing, until the systemd watchdog kills the process | It is declared down |
 //!
-//! A member that ends by a defect exits with 1, and the unit in `deploy/config/` starts it anew.
+//! A member that stops on an internal error exits with status 1, and the unit in `deploy/config/` restarts it.
 //!
-//! `lifecycle::bootstrap` finds out who a member is, `lifecycle::start` lists its parts in the order in which they start,
-//! `lifecycle::background` what runs beside the calls. `lifecycle::stop` ends them in the reverse order: no new work, what
-//! runs is finished, the cluster hears a goodbye, sockets close.
+//! `lifecycle::bootstrap` establishes the member's identity, `lifecycle::start` lists the components in startup order,
+//! and `lifecycle::background` lists the background tasks. `lifecycle::stop` reverses that order: it rejects new work,
+//! drains running calls, leaves the cluster, and closes the sockets.
 
 pub(crate) mod health;
 pub(crate) mod problems;
@@ -95,23 +96,23 @@ pub use backup::{Restore, Restored, backup_sources};
 pub use compat::run;
 pub use lifecycle::options::{OnStarted, RunOptions};
 
-/// What this machine is after [`join`].
+/// This machine's membership, as returned by [`join`].
 #[derive(Debug, Serialize)]
 pub struct Membership {
-    /// Its name for people.
+    /// The member's display name.
     pub name: String,
-    /// Its id in the cluster.
+    /// The member's id.
     pub node: NodeId,
-    /// Of which cluster it is a member.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// Whether the token made it one: a machine that is a member already does not use it.
+    /// Whether the token was used. An existing member does not use it.
     pub is_new: bool,
 }
 
-/// Makes this machine a member, and starts nothing.
+/// Enrols this machine in the token's cluster, without starting a member.
 ///
 /// # Errors
-/// Nobody let it in, or the data directory cannot be used.
+/// No CA host admits the machine, or the data directory cannot be used.
 pub fn join(config: &Config, roles: Roles, token: Token) -> Result<Membership, MemberError> {
     let _lock = data_dir::lock(&config.data_dir())?;
     let options = RunOptions { join: Some(token), ..RunOptions::default() };
@@ -123,10 +124,10 @@ pub fn join(config: &Config, roles: Roles, token: Token) -> Result<Membership, M
     Ok(Membership { name, node, cluster, is_new: bootstrap.origin == IdentityOrigin::Joined })
 }
 
-/// Runs a member until it is told to end. It takes the signals and the panics of this process.
+/// Runs a member until shutdown. Installs process-wide signal handlers and a panic hook.
 ///
 /// # Errors
-/// It cannot start, or a part of it ended by a defect.
+/// The member cannot start, or one of its components stops with an internal error.
 pub fn run_with_settings(
     settings: &Settings,
     roles: Roles,
@@ -134,27 +135,28 @@ pub fn run_with_settings(
 ) -> Result<Shutdown, MemberError> {
     panic_hook::install();
     let runtime = runtime()?;
-    let ended = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let mut signals = signals::Signals::listen(options.exit_with_parent, options.drain.clone(), options.reload.clone())?;
         let reloads = signals.reloads();
         let mut running = tokio::select! {
             running = start::start(settings, roles, options, reloads) => running?,
-            who = signals.first() => return Err(MemberError::new(
+            trigger = signals.first() => return Err(MemberError::new(
                 FailureKind::Failed,
                 "this machine did not join the cluster",
-                format!("it was stopped ({who}) before a response arrived"),
+                format!("it was stopped ({trigger}) before a response arrived"),
                 "try again with the same token; it may have been used, then make a new one: lineside token create",
             )),
         };
-        let why = running.run_until(signals.first()).await;
-        stop::stop(running, why, signals, &options.drain).await
+        let reason = running.run_until(signals.first()).await;
+        stop::stop(running, reason, signals, &options.drain).await
     });
-    // Whatever still waits somewhere must not hold up the end.
+    // Pending tasks must not delay the exit.
     runtime.shutdown_background();
-    ended
+    result
 }
 
-/// One thread for the whole network: all ready calls share packets, which is worth more than a second core.
+/// Builds the network runtime. With a single thread, all ready calls share packets, which gains more than a second
+/// core.
 fn runtime() -> Result<Runtime, MemberError> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().or_fail(
         FailureKind::Failed,

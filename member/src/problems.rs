@@ -1,4 +1,4 @@
-//! Collects the problems of this member that need a person, for its state and `lineside status`.
+//! Collects the problems that need an operator, for this member's state and `lineside status`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,31 +16,30 @@ use lineside_node::Node;
 use lineside_wire::problem;
 use tokio::time::{Instant, sleep};
 
-/// How often it is looked whether something has changed; the authority is looked at as often.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Matches the poll interval of the CA worker.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The parts of a member that are asked for their problems.
+/// The components that are polled for problems.
 pub(crate) struct Problems {
     pub(crate) ca: CaHandle,
     pub(crate) node: Option<Node>,
     pub(crate) sharing: SharingProblem,
-    /// The gateway, where there is one.
     pub(crate) gateway: Option<Arc<Services>>,
     /// The brokers that the gateway was started with.
     pub(crate) brokers: Vec<BrokerConfig>,
-    /// What keeps copies of jobs here, if the settings say so.
+    /// The local job replication server, which runs only if configured.
     pub(crate) engine: Arc<LocalServer>,
 }
 
 impl Problems {
-    /// Tells what is wrong, and when it no longer is, until it is aborted.
-    pub(crate) async fn tell(self, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
+    /// Keeps the problems in this member's state up to date, until it is aborted.
+    pub(crate) async fn run(self, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
         loop {
             let statuses =
                 self.gateway.as_ref().and_then(|gateway| Some(gateway.jobs()?.brokers())).unwrap_or_default();
-            // In one change: a push takes a member that says neither for well.
+            // Update both atomically: a settings push treats a member that reports neither as healthy.
             let changed = local.change(|state| {
-                state.problems = self.now(&statuses);
+                state.problems = self.current(&statuses);
                 state.diagnostics.retain(|diagnostic| diagnostic.about != subject::CONNECTING);
                 state.diagnostics.extend(brokers::connecting(&self.brokers, &statuses));
                 state.diagnostics.sort();
@@ -48,11 +47,11 @@ impl Problems {
             if let Some(state) = changed {
                 discovery.own(state);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn now(&self, statuses: &[BrokerStatus]) -> BTreeMap<String, String> {
+    fn current(&self, statuses: &[BrokerStatus]) -> BTreeMap<String, String> {
         let authority = self.ca.problem();
         let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
             format!(
@@ -71,7 +70,7 @@ impl Problems {
         named.into_iter().filter_map(|(about, problem)| Some((about.to_owned(), problem?))).collect()
     }
 
-    /// What keeps jobs from being copied, or may soon.
+    /// Returns a current or imminent problem with job replication.
     fn jobs(&self) -> Option<String> {
         let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
         Some(format!("job replication: {problem}"))

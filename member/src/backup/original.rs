@@ -1,4 +1,5 @@
-//! Finds out whether the machine that a backup is of still runs. A restored copy would revoke it, and run its stations.
+//! Detects whether the machine that a backup came from is still running. A restored copy would revoke that original and
+//! take over its stations.
 
 use std::{
     collections::BTreeSet,
@@ -24,11 +25,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::guest::Guest;
 
-/// In the data directory, from a restore until the original is revoked.
+/// Relative to the data directory. Exists from a restore until the original is revoked.
 const FILE: &str = "state/original.json";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Silence after which the original counts as unreachable.
+/// The original counts as unreachable if it does not respond within this time.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,9 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Original {
     pub(super) node: NodeId,
     pub(super) name: String,
-    /// Where it listened.
+    /// The original's last known addresses.
     pub(super) addresses: BTreeSet<SocketAddr>,
-    /// Members that may know where it is now.
+    /// Members that may know the original's current address.
     pub(super) others: BTreeSet<SocketAddr>,
 }
 
@@ -52,11 +53,11 @@ impl Original {
         disk::write_whole(&data_dir.join(FILE), &serde_json::to_vec(self)?, disk::SECRET_MODE)
     }
 
-    /// Fails with `what` if it responds, or an earlier replacement with its name does.
+    /// Fails with `what` if the original responds, or an earlier replacement with the same name does.
     pub(crate) async fn check_gone(&self, credentials: &Credentials, what: &str) -> Result<(), MemberError> {
         let identity = credentials.identity();
         let guest = Arc::new(Guest(identity.cluster()));
-        // Without a network, it is unreachable.
+        // Without a network, the original is unreachable.
         let Ok(mesh) = Mesh::bind(MeshConfig::dialling(), credentials.clone(), guest.clone(), guest) else {
             return Ok(());
         };
@@ -72,44 +73,46 @@ impl Original {
     }
 
     async fn find(&self, mesh: &Mesh, own: NodeId) -> Option<SocketAddr> {
-        let mut asked = &self.addresses | &self.others;
+        let mut probed = &self.addresses | &self.others;
         let mut calls: FuturesUnordered<_> =
-            Vec::from_iter(asked.clone()).into_iter().map(|it| self.ask(mesh, own, it)).collect();
+            Vec::from_iter(probed.clone()).into_iter().map(|it| self.probe(mesh, own, it)).collect();
         loop {
             match calls.next().await? {
                 Sighting::At(address) => return Some(address),
-                // Gossip lists a machine for some seconds after its end, so only its own response counts.
-                Sighting::Listed(all) => calls
-                    .extend(all.into_iter().filter(|it| asked.insert(*it)).map(|it| self.ask(mesh, own, it))),
+                // Gossip lists a stopped machine for a few more seconds, so only a direct response counts.
+                Sighting::Listed(all) => calls.extend(
+                    all.into_iter().filter(|it| probed.insert(*it)).map(|it| self.probe(mesh, own, it)),
+                ),
             }
         }
     }
 
-    async fn ask(&self, mesh: &Mesh, own: NodeId, address: SocketAddr) -> Sighting {
-        let is_it = |node: NodeId, name: &str| node == self.node || node != own && name == self.name;
-        let met = match mesh.greet(address, None).await {
-            Ok(met) => met,
-            // A copy without survivors has revoked it already, and the certificate in an old backup has expired.
+    async fn probe(&self, mesh: &Mesh, own: NodeId, address: SocketAddr) -> Sighting {
+        let is_original = |node: NodeId, name: &str| node == self.node || node != own && name == self.name;
+        let peer = match mesh.greet(address, None).await {
+            Ok(peer) => peer,
+            // A copy restored without survivors has already revoked the original, and the certificate in an old backup
+            // has expired.
             Err(
                 DialError::Refused { refusal: Refusal::Revoked, .. }
                 | DialError::Refused { by: Refuser::Peer, refusal: Refusal::Expired, .. },
             ) if self.addresses.contains(&address) => return Sighting::At(address),
             Err(_) => return Sighting::Listed(Vec::new()),
         };
-        if met.greeting.member.is_some_and(|member| is_it(met.identity.node, &member.name)) {
+        if peer.greeting.member.is_some_and(|member| is_original(peer.identity.node, &member.name)) {
             return Sighting::At(address);
         }
-        let to = Destination { node: met.identity.node, address };
+        let to = Destination { node: peer.identity.node, address };
         let reply = mesh.call(to, Outbound::new(method::CLUSTER_MEMBERS, Empty {})).await.ok();
         let rows = reply
             .and_then(|reply| decode_part::<MembersResult>(&reply.result).ok())
             .into_iter()
             .flat_map(|it| it.members);
-        Sighting::Listed(rows.filter(|row| is_it(row.node, &row.name)).map(|row| row.address).collect())
+        Sighting::Listed(rows.filter(|row| is_original(row.node, &row.name)).map(|row| row.address).collect())
     }
 
-    /// Looks again when a copy whose CA is held meets its first survivor: it may have started without a cable. Returns only
-    /// if the original runs.
+    /// Repeats the check when a copy with a held CA sees its first surviving peer, because the copy may have started
+    /// offline. Returns only if the original is running.
     pub(crate) async fn guard(
         mut self,
         ca: CaHandle,
@@ -134,13 +137,13 @@ impl Original {
             sleep(POLL_INTERVAL).await;
         }
         ca.keep_held(false);
-        // If it stays, the next start only looks again.
+        // A leftover file only makes the next start repeat the check.
         drop(FileWorker::default().run(move || Ok(fs::remove_file(data_dir.join(FILE)))).await);
         std::future::pending().await
     }
 }
 
-/// What the member at one address knows of the original.
+/// The result of probing one address for the original.
 enum Sighting {
     At(SocketAddr),
     Listed(Vec<SocketAddr>),

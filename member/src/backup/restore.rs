@@ -1,4 +1,4 @@
-//! Restores a backup into an empty data directory. All is prepared below `run/`, so that an error changes nothing.
+//! Restores a backup into an empty data directory. Files are staged in `run/`, so that a failure changes nothing.
 
 use std::{
     fs, io,
@@ -30,10 +30,10 @@ use super::{Original, revocations::Revocations};
 
 const NOTHING_RESTORED: &str = "nothing was restored";
 
-/// What a data directory may have already: a start without an identity leaves the first three.
+/// Entries that an empty data directory may contain. A start without an identity creates the first three.
 const TOLERATED: [&str; 5] = ["run", "cache", STATE_DIRECTORY, "models", "lost+found"];
 
-/// A backup that is unpacked, and not in use yet. Dropping it leaves the data directory as it was.
+/// A backup that is unpacked but not yet installed. Dropping it leaves the data directory unchanged.
 pub struct Restore {
     config: Config,
     summary: Summary,
@@ -41,25 +41,25 @@ pub struct Restore {
     lost: Vec<String>,
     damage: Vec<String>,
     revocations: Revocations,
-    /// `None` if it is replaced although it may run.
+    /// `None` for a forced restore, which replaces even a running original.
     original: Option<Original>,
     staged: Scratch,
     _lock: DataDirLock,
     created: Created,
 }
 
-/// What a restore has done.
+/// The result of a restore.
 #[derive(Debug, Serialize)]
 pub struct Restored {
-    /// The backup.
+    /// The restored backup.
     pub backup: Summary,
-    /// The new identity, and the fate of the old one.
+    /// The new identity, and the revocation status of the old one.
     pub identity: Replaced,
-    /// What is different on this machine.
+    /// Notes for the operator on what differs from the original machine.
     pub notes: Vec<String>,
 }
 
-/// The directories that the lock has created. They go again when this is dropped.
+/// The directories that were created for the lock. They are removed on drop.
 struct Created {
     run: Option<PathBuf>,
     data_dir: Option<PathBuf>,
@@ -98,7 +98,7 @@ impl Restore {
         let lock = match data_dir::lock(&data_dir) {
             Ok(lock) => lock,
             Err(error) => {
-                // Another process may have them by now.
+                // Another process may be using the directories by now.
                 created.keep();
                 return Err(error);
             }
@@ -119,7 +119,7 @@ impl Restore {
                 .collect(),
             others: remembered.into_iter().chain(config.member.seeds.iter().copied()).collect(),
         });
-        // After the restore of an older backup, the newest may be of yet another machine.
+        // When an older backup is restored, the newest may come from yet another machine.
         let newest = numbers.iter().rev().find_map(|number| destination.summary(*number).ok());
         let mut status = Status { replaces: newest.map(|newest| newest.node), ..Status::default() };
         status.set(directory, Attempts { succeeded: Some(summary.time), ..Attempts::default() });
@@ -137,7 +137,7 @@ impl Restore {
         })
     }
 
-    /// What was left out because the backup is damaged.
+    /// Returns the items that were skipped because the backup is damaged.
     #[must_use]
     pub fn lost(&self) -> &[String] {
         &self.lost
@@ -148,7 +148,7 @@ impl Restore {
         self.original = None;
     }
 
-    /// Fails if the original responds to the identity that is staged now.
+    /// Probes for the original with the staged identity, and fails if it responds.
     fn check_original(&self) -> Result<(), MemberError> {
         let Some(original) = &self.original else { return Ok(()) };
         let identity = Identity::load(&self.staged.path().join(IDENTITY_DIRECTORY));
@@ -167,7 +167,7 @@ impl Restore {
     /// Checks that a restore may use the data directory.
     ///
     /// # Errors
-    /// It is in use, or has something that the restore would replace.
+    /// The directory is in use, or contains files that the restore would replace.
     pub fn check_empty(config: &Config) -> Result<(), MemberError> {
         let data_dir = config.data_dir();
         let (why, remedy) = if data_dir::is_in_use(&data_dir) {
@@ -189,18 +189,19 @@ impl Restore {
         Authority::is_locked(&self.staged.path().join(AUTHORITY_DIRECTORY)).unwrap_or(false)
     }
 
-    /// Gives the member a new identity, and puts its files in place. Must not be called inside a runtime.
+    /// Gives the member a new identity, and installs its files. Must not be called inside a runtime.
     ///
     /// # Errors
-    /// A join would revoke the running original, there is no new identity, or the disk refuses.
+    /// A join would revoke the running original, no new identity can be obtained, or a write fails.
     pub fn finish(mut self, options: &ReplaceOptions<'_>) -> Result<Restored, MemberError> {
         let mut notes = self.adapt().or_fail(FailureKind::Failed, NOTHING_RESTORED, "check the disk")?;
-        // A member may have come and gone before the lock was taken.
+        // A member may have started and exited before the lock was taken.
         if !is_free(&self.config.data_dir().join(IDENTITY_DIRECTORY)) {
             let why = "the data directory has got an identity meanwhile";
             return Err(MemberError::new(FailureKind::Failed, NOTHING_RESTORED, why, "try again"));
         }
-        // Joining revokes at once. A restored CA changes only the staged files, and its new certificate has not expired.
+        // Joining revokes the original immediately, so check first. A restored CA changes only the staged files, so its
+        // check runs later, with a new certificate that cannot have expired.
         if let (Some(token), Some(original)) = (options.token, &mut self.original) {
             original
                 .others
@@ -228,7 +229,7 @@ impl Restore {
         Ok(Restored { backup: self.summary, identity, notes })
     }
 
-    /// Fits the files to their new machine and identity, and returns the notes.
+    /// Adapts the staged files to the new machine and identity. Returns notes for the operator.
     fn adapt(&self) -> io::Result<Vec<String>> {
         let (staged, old) = (self.staged.path(), &self.summary);
         let data_dir = absolute(self.config.data_dir())?;
@@ -251,7 +252,7 @@ impl Restore {
         let (mut models, has_models) = (data_dir.join("models"), !is_free(&staged.join("models")));
         if !is_free(&models) && staged.join("models").exists() {
             models = data_dir.join(RESTORED_DIRECTORY).join("models");
-            // An earlier restore may have left some there, which the backup of that machine has.
+            // The backup may contain models that an earlier restore set aside.
             let aside = restored.join("models");
             if aside.exists() {
                 fs::remove_dir_all(&aside)?;
@@ -287,21 +288,21 @@ impl Restore {
         Ok(notes)
     }
 
-    /// Makes the lost machine's own settings count here, without those that fit only that machine.
+    /// Carries over the original's local settings, except those specific to that machine.
     fn adapt_settings(&self, data_dir: &Path) -> io::Result<Vec<String>> {
         let (staged, old, mut notes) = (self.staged.path(), &self.summary, Vec::new());
         let read = |name: &str| fs::read(staged.join(name)).ok().and_then(|bytes| text::read(bytes).ok());
         let (earlier, own) =
             (read(RESTORED_FILE).unwrap_or_default(), read(OWN_SETTINGS).unwrap_or_default());
-        let mut elsewhere = old.sources.files.clone();
-        elsewhere.retain(|_, file| !file.exists() && staged.join(copy_of(file)).exists());
-        let mut unnamed = elsewhere.clone();
+        let mut relocated = old.sources.files.clone();
+        relocated.retain(|_, file| !file.exists() && staged.join(copy_of(file)).exists());
+        let mut unreferenced = relocated.clone();
         let mut adapt = |key: &str, text: &str| {
             let fits = match key {
                 "member.data_dir" | "node.models" => return None,
                 "member.advertise" => false,
                 "member.listen" => !is_foreign_address(text),
-                // They stay, because the default may open the gateway to another network.
+                // Keep these settings, because the default may expose the gateway to another network.
                 "gateway.http" | "gateway.grpc" if is_foreign_address(text) => {
                     let file = data_dir.join(RESTORED_FILE);
                     notes.push(format!(
@@ -317,8 +318,8 @@ impl Restore {
                 notes.push(format!("{key} = {text:?} was of the old machine, and is not set here"));
                 return None;
             }
-            unnamed.remove(text);
-            Some(match (elsewhere.get(text), Path::new(text).strip_prefix(&old.data_dir)) {
+            unreferenced.remove(text);
+            Some(match (relocated.get(text), Path::new(text).strip_prefix(&old.data_dir)) {
                 (Some(file), _) => data_dir.join(copy_of(file)).display().to_string(),
                 (None, Ok(below)) => data_dir.join(below).display().to_string(),
                 (None, Err(_)) if text == old.node.to_string() => old.name.clone(),
@@ -334,15 +335,15 @@ impl Restore {
         if staged.join(OWN_SETTINGS).exists() {
             fs::rename(staged.join(OWN_SETTINGS), staged.join(original))?;
         }
-        // Pushed settings are signed, so their files must come to them.
-        for file in unnamed.values() {
+        // Pushed settings are signed and cannot be rewritten, so their files must be copied to the original paths.
+        for file in unreferenced.values() {
             let copy = data_dir.join(copy_of(file));
             notes.push(format!("the settings need {}: copy {} there", file.display(), copy.display()));
         }
         Ok(notes)
     }
 
-    /// The identity comes last, so that no member starts with a part of the files.
+    /// Moves the staged files into place. The identity comes last, so that no member starts from a partial restore.
     fn install(&self) -> io::Result<()> {
         let (staged, data_dir) = (self.staged.path(), self.config.data_dir());
         let names = fs::read_dir(staged)?.map(|entry| entry.map(|entry| entry.file_name()));
@@ -375,7 +376,8 @@ fn is_foreign_address(text: &str) -> bool {
     ip.is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_err())
 }
 
-/// Whether a rename can put something there: it is missing, or an empty directory that is no link and no mount.
+/// Whether `path` can be a rename target: it is missing, or an empty directory that is neither a symlink nor a mount
+/// point.
 fn is_free(path: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(path) else { return true };
     let parent = path.parent().and_then(|parent| parent.metadata().ok());

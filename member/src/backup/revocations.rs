@@ -12,12 +12,12 @@ use lineside_certs::{
 pub(super) struct Revocations {
     /// Oldest first.
     lists: Vec<Trust>,
-    /// The later backups whose lists are lost.
+    /// The numbers of later backups whose trust lists cannot be read.
     pub(super) unreadable: Vec<u64>,
 }
 
 impl Revocations {
-    /// `scratch` is a free path in a private directory.
+    /// Reads the trust lists of all backups but `restored`. `scratch` is an unused path in a private directory.
     pub(super) fn read(
         destination: &Destination,
         numbers: &[u64],
@@ -27,10 +27,10 @@ impl Revocations {
         let lists_of = |number: u64| {
             let files = Scratch::new(scratch.to_owned()).ok()?;
             extract_vital(destination, number, files.path(), &files.path().join("index")).ok()?;
-            let of_member = Identity::load(&files.path().join(IDENTITY_DIRECTORY)).ok()?.trust().clone();
-            // It is ahead after a revocation while the member was stopped.
-            let of_ca = Authority::stored_trust(&files.path().join(AUTHORITY_DIRECTORY)).ok();
-            Some([Some(of_member), of_ca.and_then(|list| Trust::own(&list).ok())])
+            let member_list = Identity::load(&files.path().join(IDENTITY_DIRECTORY)).ok()?.trust().clone();
+            // The CA's list is newer if something was revoked while the member was stopped.
+            let ca_list = Authority::stored_trust(&files.path().join(AUTHORITY_DIRECTORY)).ok();
+            Some([Some(member_list), ca_list.and_then(|list| Trust::own(&list).ok())])
         };
         let mut found = Self::default();
         for &number in numbers.iter().filter(|number| **number != restored.number) {
@@ -45,7 +45,7 @@ impl Revocations {
         found
     }
 
-    /// Adds them to the CA and to the trust list in the data directory `staged`.
+    /// Adds the revocations to the CA and to the trust list in the data directory `staged`.
     pub(super) fn apply(&self, staged: &Path, passphrase: Option<&str>) -> anyhow::Result<()> {
         if self.lists.is_empty() {
             return Ok(());
@@ -60,7 +60,8 @@ impl Revocations {
                 }
                 vec![authority.trust()?]
             }
-            // It joins with a token, and offers its list to the CA hosts if theirs lacks a revocation.
+            // Without a usable CA, the member joins with a token, and offers its list to the CA hosts if theirs lacks a
+            // revocation.
             Ok(_)
             | Err(
                 AuthorityError::Missing(_) | AuthorityError::Locked(_) | AuthorityError::LeftBehind { .. },

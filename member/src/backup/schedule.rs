@@ -1,6 +1,6 @@
-//! Runs `lineside backup` when it is due, and reports how the backups stand, also those made by hand.
+//! Runs `lineside backup` on schedule, and reports the status of both scheduled and manual backups.
 //!
-//! Only that child process touches the destination, so a hung mount holds up nothing in the member.
+//! Only the child process accesses the destination, so a hung mount cannot block the member.
 
 use std::{
     path::Path,
@@ -28,14 +28,14 @@ use crate::config::{Config, ConfigSource};
 /// How often the status file is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a failed backup doubles between these. Each attempt may copy much before it fails.
+/// Bounds of the exponential backoff after a failed backup. An attempt may copy a lot of data before it fails.
 const RETRY_MIN: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(900);
 
-/// How long a failure is reported at a destination without a schedule, in seconds. A daily job of cron renews it.
+/// How long a failure at an unscheduled destination is reported, in seconds. Long enough to span a daily cron job.
 const FAILURE_SHOWN_S: u64 = 25 * 3600;
 
-/// Most characters of a message: it travels with the member's state.
+/// Messages are truncated, because they are gossiped with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
 
 pub(crate) struct BackupSchedule {
@@ -48,23 +48,24 @@ pub(crate) struct BackupSchedule {
 impl BackupSchedule {
     /// Runs until it is aborted, which kills a running backup.
     pub(crate) async fn run(mut self) -> &'static str {
-        let (files, mut status, mut noted) = (FileWorker::default(), Status::default(), None);
+        let (files, mut status, mut saved) = (FileWorker::default(), Status::default(), None);
         let mut running: Option<BoxFuture<'static, Result<(), String>>> = None;
-        // How the last scheduled backup failed. It may not have come as far as the status file.
+        // The last failure of a scheduled backup, which may have exited before writing the status file.
         let mut failed: Option<(u64, String)> = None;
-        let (mut pause, mut not_before) = (RETRY_MIN, Instant::now());
+        let (mut backoff, mut not_before) = (RETRY_MIN, Instant::now());
         let mut config = Arc::clone(&self.settings.borrow_and_update());
         loop {
-            let (of, source, before) = (Arc::clone(&config), self.source.clone(), noted.take());
+            let (current, source, before) = (Arc::clone(&config), self.source.clone(), saved.take());
             let exchange = move || {
-                let sources = backup_sources(&of, &source);
-                // On a full disk it is tried again, and the status is still read.
-                let is_noted = before.as_ref() == Some(&sources) || sources.write(&of.data_dir()).is_ok();
-                let status = Status::read(&of.data_dir()).map_err(|error| error.to_string())?;
-                Ok((is_noted.then_some(sources), status))
+                let sources = backup_sources(&current, &source);
+                // If the disk is full, still read the status, and retry the write next time.
+                let is_saved =
+                    before.as_ref() == Some(&sources) || sources.write(&current.data_dir()).is_ok();
+                let status = Status::read(&current.data_dir()).map_err(|error| error.to_string())?;
+                Ok((is_saved.then_some(sources), status))
             };
             match files.run(exchange).await {
-                Ok(read) => (noted, status) = read,
+                Ok(read) => (saved, status) = read,
                 Err(error) => tracing::debug!(%error, "the status of backups cannot be read"),
             }
             let (now, scheduled) = (unix_time(), config.backup.directory.0.as_deref());
@@ -88,14 +89,14 @@ impl BackupSchedule {
                 () = sleep(CHECK_INTERVAL) => {}
                 Some(result) = OptionFuture::from(running.as_mut()) => {
                     running = None;
-                    not_before = Instant::now() + pause.min(config.backup.interval);
-                    pause = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(pause * 2) };
+                    not_before = Instant::now() + backoff.min(config.backup.interval);
+                    backoff = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
                     failed = result.err().map(|why| (unix_time(), why));
                 }
                 Ok(()) = self.settings.changed() => {
                     let new = Arc::clone(&self.settings.borrow_and_update());
                     if new.backup != config.backup {
-                        (running, failed, pause, not_before) = (None, None, RETRY_MIN, Instant::now());
+                        (running, failed, backoff, not_before) = (None, None, RETRY_MIN, Instant::now());
                     }
                     config = new;
                 }
@@ -105,7 +106,7 @@ impl BackupSchedule {
 }
 
 fn is_due(attempts: &Attempts, interval: Duration, now: u64) -> bool {
-    // One from the future was made by a wrong clock, and may be of any age.
+    // A timestamp in the future comes from a wrong clock, so that backup may be of any age.
     let is_old = |at: u64| now.abs_diff(at) >= interval.as_secs();
     match &attempts.failed {
         // Retries would rotate the older backups out within hours.
@@ -122,7 +123,7 @@ fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagn
             (Some((at, why)), _) if is_scheduled || now.abs_diff(*at) < FAILURE_SHOWN_S => {
                 (Severity::Problem, format!("its backup to {directory} fails: {why}"))
             }
-            // Nobody sees what a scheduled backup prints.
+            // The operator never sees the output of a scheduled backup.
             (None, Some(note)) if is_scheduled => (Severity::Warning, format!("its last backup: {note}")),
             _ => return None,
         };
@@ -132,12 +133,13 @@ fn diagnostics(status: &Status, scheduled: Option<&Path>, now: u64) -> Vec<Diagn
     status.destinations.iter().filter_map(diagnostic).collect()
 }
 
-/// Makes one backup, or says why not. Dropping the future kills the child.
+/// Runs one backup in a child process. Dropping the future kills the child.
 async fn back_up(config: Arc<Config>, source: ConfigSource) -> Result<(), String> {
     let cannot_run = |error: std::io::Error| format!("cannot run `lineside backup`: {error}");
     let mut command = Command::new(lineside_disk::own_program().map_err(cannot_run)?);
     command.args(["backup", "--for-member", "--data-dir"]).arg(config.data_dir());
-    // The file may have changed without a reload. After a backup to another directory, this one would be due again.
+    // Pass the effective settings, since the file may have changed without a reload. A backup to another directory
+    // would leave this one due.
     command.args(&config.backup.directory.0).arg(format!("--keep={}", config.backup.keep));
     if let Some(file) = &config.backup.passphrase_file.0 {
         command.arg("--passphrase-file").arg(file);

@@ -7,11 +7,11 @@ use lineside_mesh::LinkReport;
 use lineside_wire::{Diagnostic, MemberRow, NodeId, Severity};
 use tokio::time::Instant;
 
-/// For how long after its last rejection a link is reported.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// How long a link is reported after its last rejection.
+const REPORT_DURATION: Duration = Duration::from_secs(60);
 
-/// How long a warning keeps its rate, because each change of a message is gossiped.
-const REWORDED_AFTER: Duration = Duration::from_secs(10);
+/// Minimum interval between updates of the rate in a warning, because each change of a message is gossiped.
+const RATE_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The links that have rejected calls.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ struct SlowLink {
     rejections: u64,
     rejected_at: Instant,
     rate: String,
-    worded_at: Instant,
+    rate_updated_at: Instant,
 }
 
 impl SlowLinks {
@@ -35,17 +35,17 @@ impl SlowLinks {
             let rejections = link.rejections;
             let slow = match before.remove(&link.node) {
                 Some(known) if known.rejections == rejections => known,
-                Some(known) if now < known.worded_at + REWORDED_AFTER => {
+                Some(known) if now < known.rate_updated_at + RATE_UPDATE_INTERVAL => {
                     SlowLink { rejections, rejected_at: now, ..known }
                 }
                 _ => SlowLink {
                     rejections,
                     rejected_at: now,
                     rate: link.rate_text().unwrap_or_default(),
-                    worded_at: now,
+                    rate_updated_at: now,
                 },
             };
-            if now < slow.rejected_at + REPORTED_FOR {
+            if now < slow.rejected_at + REPORT_DURATION {
                 let message = format!(
                     "the link to {} carries {}, which is too slow for its load, so requests are rejected. Check the \
                      cable and the switch ports, or send less data (docs/operations/network-sizing.md)",

@@ -7,9 +7,9 @@ use lineside_wire::{Diagnostic, Severity};
 
 use crate::config::NamedFile;
 
-/// `behind` is how far the system's clock is behind the last time that this machine knew.
+/// Reports a system clock that is far `behind` the last recorded time.
 pub(super) fn clock(behind: Option<Duration>) -> Option<Diagnostic> {
-    // Not the difference itself: each change of a message is gossiped.
+    // Round to whole days, because each change of a message is gossiped.
     let message = match behind.filter(|behind| *behind >= CLOCK_APART_MAX)?.as_secs() / 86_400 {
         0 => "its clock is behind the last recorded time".to_owned(),
         days => format!("its clock is over {} h behind the last recorded time", days * 24),

@@ -1,4 +1,4 @@
-//! Members that this one cannot reach, although gossip says that they are alive. Pure.
+//! Reports members that gossip lists as alive, but that this member cannot reach. Pure.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,18 +7,18 @@ use lineside_mesh::FailedDial;
 use lineside_wire::{Diagnostic, MemberRow, NodeId, Severity, Standing};
 use tokio::time::Instant;
 
-/// For how long dials must go on failing: gossip takes seconds to find out that a member is down.
-const FAILS_FOR: Duration = Duration::from_secs(10);
+/// How long dials must keep failing before they are reported. Gossip takes seconds to detect that a member is down.
+const FAILURE_GRACE: Duration = Duration::from_secs(10);
 
-/// After so long without a dial nobody knows whether one would still fail.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+/// A dial failure older than this is stale, and is ignored.
+const FAILURE_TTL: Duration = Duration::from_secs(30);
 
-/// Since when each living member has been unreachable.
+/// The time since which each live member has been unreachable.
 #[derive(Debug, Default)]
 pub(super) struct Unreachable(BTreeMap<NodeId, Instant>);
 
 impl Unreachable {
-    /// Returns a problem for each member that has been for long.
+    /// Returns a problem for each member that has been unreachable for [`FAILURE_GRACE`].
     pub(super) fn check(
         &mut self,
         rows: &[MemberRow],
@@ -28,12 +28,12 @@ impl Unreachable {
         let before = std::mem::take(&mut self.0);
         let mut problems = Vec::new();
         for row in rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present)) {
-            let Some(dial) = last_dial(row.node).filter(|dial| now < dial.at + FORGOTTEN_AFTER) else {
+            let Some(dial) = last_dial(row.node).filter(|dial| now < dial.at + FAILURE_TTL) else {
                 continue;
             };
             let since = before.get(&row.node).copied().unwrap_or(now);
             self.0.insert(row.node, since);
-            if since + FAILS_FOR <= dial.at {
+            if since + FAILURE_GRACE <= dial.at {
                 let name = label(rows, row);
                 let message = format!("{name} is alive, but {}", unreachable_at(&dial.tried));
                 let about = subject::NETWORK.to_owned();

@@ -1,10 +1,10 @@
-//! A member that is alone beside another cluster, as after a first start without a token. Pure.
+//! Advice for a lone member that sees another cluster, as after a first start without a token. Pure.
 
 use std::net::SocketAddr;
 
 use lineside_wire::{MemberState, Role};
 
-/// Says how `own` joins the cluster at `address`. `data_dir_flag` names an empty directory.
+/// Explains how `own` can join the cluster at `address`. `data_dir_flag` names an empty directory.
 pub(super) fn advice(own: &MemberState, address: SocketAddr, data_dir_flag: &str) -> String {
     let command = match (own.role, own.gateway) {
         (Role::Node, true) => "up",

@@ -1,8 +1,8 @@
 //! Reports models whose requests are mostly rejected, and decides whether a model update is the cause. Pure.
 //!
-//! Each route of a model is judged separately: a model that has lost its task rejects every image, however many tensors it
-//! still accepts. A route remembers the last fingerprint of the model with which its requests succeeded. Rejections under
-//! a later fingerprint are a problem; all others are the clients' affair, and a warning.
+//! Each route of a model is judged separately: a model that has lost its task rejects every image, however many tensors
+//! it still accepts. A route remembers the last fingerprint of the model with which its requests succeeded. Rejections
+//! under a later fingerprint are a problem; all others are blamed on clients, and are a warning.
 
 #[cfg(test)]
 mod tests;
@@ -22,13 +22,13 @@ use super::survey::{Fingerprint, ServedModel, Survey};
 /// Age up to which samples are always kept. Older ones stay only while there are too few requests to judge by.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Fewest rejections that are reported: one or two are somebody's typing mistake.
+/// Minimum number of rejections to report. One or two are probably a typing mistake.
 const REJECTIONS_MIN: u64 = 3;
 
-/// Time for which most requests must have been rejected. It covers the delay until gossip shows the update that caused it.
+/// How long most requests must be rejected before a report. Covers the gossip delay of the update that caused it.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
-/// Time after an update in which responses may still come from the version before.
+/// Time after an update during which responses may still come from the previous version.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Time without a rejection after which a warning ends.
@@ -37,7 +37,7 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time without a rejection after which a problem ends. Long, because a line stops sending when its inspection fails.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The recent requests of every model. Bounded by the gateway's counters, which have a limit of models.
+/// The recent requests of every model. Bounded, because the gateway counts a limited number of models.
 #[derive(Debug, Default)]
 pub(super) struct Rejections(BTreeMap<ModelName, ModelHistory>);
 
@@ -56,7 +56,7 @@ struct ModelHistory {
 struct RouteHistory {
     /// The counters at the last check.
     totals: Sample,
-    /// The checks that found requests, oldest first.
+    /// The non-empty samples, oldest first.
     window: VecDeque<(Instant, Sample)>,
     /// The last fingerprint with which requests succeeded.
     known_good: Option<Fingerprint>,
@@ -75,7 +75,7 @@ struct Sample {
 enum Condition {
     #[default]
     Healthy,
-    /// Most requests were rejected already, and some succeeded: the update is at fault only if none does any more.
+    /// Most requests were already rejected, but some succeeded. The update is at fault only if none succeeds after it.
     MostlyRejected,
     /// No request succeeded: the update has broken nothing.
     AllRejected,
@@ -86,12 +86,13 @@ enum Condition {
 struct Episode {
     since: Instant,
     rejected_at: Instant,
-    /// The HTTP status at its start. Later ones would change the message, and every change is gossiped.
+    /// The HTTP status when the episode began. Updating it would change the message, and every change is gossiped.
     status: u16,
 }
 
 impl Rejections {
-    /// Takes the gateway's counters, and returns one diagnostic for each route of a model whose requests are mostly rejected.
+    /// Takes the gateway's counters, and returns one diagnostic for each route of a model whose requests are mostly
+    /// rejected.
     pub(super) fn check(
         &mut self,
         counts: Vec<(ModelName, Vec<RequestCounts>)>,
@@ -102,7 +103,7 @@ impl Rejections {
         for (name, routes) in counts {
             let served = survey.0.get(&name);
             let model = self.0.entry(name.clone()).or_default();
-            let has_changed = served.is_some_and(|served| model.follow(served, now));
+            let has_changed = served.is_some_and(|served| model.observe(served, now));
             for counts in &routes {
                 model.record(counts, has_changed, now);
             }
@@ -113,8 +114,8 @@ impl Rejections {
 }
 
 impl ModelHistory {
-    /// Takes over what the nodes serve, and starts every route afresh if that has changed. Returns whether it has.
-    fn follow(&mut self, served: &ServedModel, now: Instant) -> bool {
+    /// Updates the fingerprint from `served`. If the model has changed, resets every route and returns true.
+    fn observe(&mut self, served: &ServedModel, now: Instant) -> bool {
         let before = self.fingerprint.clone();
         self.fingerprint.update(served);
         let was_uniform = std::mem::replace(&mut self.is_uniform, served.is_uniform());
@@ -138,7 +139,7 @@ impl ModelHistory {
         let route = self.routes.entry(counts.route).or_default();
         let totals = Sample { succeeded: counts.succeeded, rejected: counts.unsuccessful };
         let sample = totals.minus(std::mem::replace(&mut route.totals, totals));
-        // A sample from both sides of a change says nothing about either.
+        // A sample that spans a change cannot be attributed to either side.
         if has_changed {
             return;
         }
@@ -157,7 +158,7 @@ impl ModelHistory {
         }
     }
 
-    /// `version` is the highest one that serves.
+    /// Returns a diagnostic for each failing route. `version` is the highest version being served.
     fn diagnostics(&self, name: &ModelName, version: Option<u64>, now: Instant) -> Vec<Diagnostic> {
         let diagnostic = |(label, route): (&&str, &RouteHistory)| {
             let episode = route.episode.filter(|episode| REPORT_AFTER <= now - episode.since)?;
@@ -170,7 +171,7 @@ impl ModelHistory {
             if timeout <= now - episode.rejected_at {
                 return None;
             }
-            // The text of an error can repeat what a client sent, so only its status is published.
+            // An error text can echo client input, so only the status is published.
             let what = format!("most {label} requests for {name} are rejected (status {})", episode.status);
             let (severity, message) = match (updated_to, version) {
                 (Some(version), _) => {

@@ -17,7 +17,7 @@ pub(super) struct Survey(pub(super) BTreeMap<ModelName, ServedModel>);
 /// One model on all nodes that accept work.
 #[derive(Debug, Default)]
 pub(super) struct ServedModel {
-    /// The names of the nodes, by the value that they have for a property. A node that does not state one is left out.
+    /// Node names, grouped by property and value. Nodes that do not report a property are omitted.
     nodes: BTreeMap<Property, BTreeMap<u64, Vec<String>>>,
     /// Whether a node is fetching, loading or unloading a version.
     pub(super) is_in_transit: bool,
@@ -28,13 +28,13 @@ pub(super) struct ServedModel {
 /// A property of a model on a node that decides its responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Property {
-    /// The version for requests that name none. Its value is the number; those of the others are hashes.
+    /// The version for unversioned requests. Its value is the version number, while all other values are hashes.
     DefaultVersion,
-    /// The weights. Every node states them once they are loaded.
+    /// The weights, which every node reports once they are loaded.
     Weights(ModelVersion),
-    /// All files, settings included. Only nodes that share their models state them.
+    /// All files, including settings. Reported only by nodes that share their models.
     Manifest(ModelVersion),
-    /// The tasks, which show the settings of a node that states no manifest.
+    /// The tasks, a proxy for the settings on nodes that report no manifest.
     Tasks(ModelVersion),
 }
 
@@ -43,7 +43,6 @@ enum Property {
 pub(super) struct Fingerprint(BTreeMap<Property, BTreeSet<u64>>);
 
 impl Survey {
-    /// Surveys a member list.
     pub(super) fn of(rows: &[MemberRow]) -> Self {
         let mut models = BTreeMap::<ModelName, ServedModel>::new();
         for row in rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present)) {
@@ -92,7 +91,10 @@ impl ServedModel {
             Property::DefaultVersion => {
                 let groups =
                     nodes.iter().map(|(version, names)| format!("version {version} on {}", name_list(names)));
-                return Some(format!("nodes serve different versions of {model} ({})", listed(groups, "; ")));
+                return Some(format!(
+                    "nodes serve different versions of {model} ({})",
+                    join_groups(groups, "; ")
+                ));
             }
             Property::Weights(version) => ("contents", version),
             Property::Manifest(version) => ("files or settings", version),
@@ -100,11 +102,11 @@ impl ServedModel {
         };
         let mut groups: Vec<_> = nodes.values().map(|names| name_list(names)).collect();
         groups.sort();
-        let groups = listed(groups.into_iter(), " against ");
+        let groups = join_groups(groups.into_iter(), " against ");
         Some(format!("nodes serve different {what} of {model} version {version} ({groups})"))
     }
 
-    /// Returns whether every request gets the same version and content, so that a success says something about it.
+    /// Returns whether every request gets the same version and content, so that a success can be attributed to them.
     pub(super) fn is_uniform(&self) -> bool {
         !self.is_in_rollout && self.nodes.values().all(|nodes| nodes.len() == 1)
     }
@@ -121,7 +123,7 @@ impl ServedModel {
         if let Some(manifest) = manifest {
             self.add(node, Property::Manifest(own.version), hash(manifest));
         }
-        // A version that loads on demand has no tasks until then.
+        // An on-demand version has no tasks until it is loaded.
         if own.state == ModelState::Ready {
             let tasks: BTreeSet<_> = own.tasks.iter().map(|task| task.as_str()).collect();
             self.add(node, Property::Tasks(own.version), hash(&tasks));
@@ -134,7 +136,7 @@ impl ServedModel {
 }
 
 impl Fingerprint {
-    /// Takes over what the nodes serve now. A property that no node states for a while keeps its value.
+    /// Records what the nodes currently serve. A property that is temporarily unreported keeps its value.
     pub(super) fn update(&mut self, model: &ServedModel) {
         let served: BTreeSet<_> = model.nodes.keys().filter_map(|property| property.version()).collect();
         if !served.is_empty() {
@@ -144,7 +146,7 @@ impl Fingerprint {
             .extend(model.nodes.iter().map(|(property, nodes)| (*property, nodes.keys().copied().collect())));
     }
 
-    /// Returns whether a property has a value that it did not have in `earlier`. One that was unknown then is no update.
+    /// Returns whether a property has gained a value since `earlier`. Properties unknown to `earlier` are ignored.
     pub(super) fn is_update_of(&self, earlier: &Self) -> bool {
         self.0
             .iter()
@@ -161,8 +163,8 @@ impl Property {
     }
 }
 
-fn listed(groups: impl Iterator<Item = String>, separator: &str) -> String {
-    /// Most groups of nodes in one message: it travels with the member's state.
+fn join_groups(groups: impl Iterator<Item = String>, separator: &str) -> String {
+    /// Maximum number of node groups in a message, which is gossiped with the member's state.
     const GROUPS_MAX: usize = 4;
     groups.take(GROUPS_MAX).collect::<Vec<_>>().join(separator)
 }

@@ -4,7 +4,7 @@ use lineside_diagnosis::subject;
 use lineside_gateway::upstream_report::UpstreamReport;
 use lineside_wire::{Diagnostic, ModelName, Severity};
 
-/// Longest message, in characters: it can quote an upstream, and travels with the member's state.
+/// Messages are truncated, because they can quote an upstream and are gossiped with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// Returns the problems of each subject. An upstream that has not been used yet has none.

@@ -8,10 +8,12 @@ use tokio::time::Instant;
 
 use super::survey::Survey;
 
-/// Time for an update to reach every node. With the delays of reloading and gossip, a difference shows after about 10 s.
+/// Time for an update to reach every node. With the delays of reloading and gossip, a difference shows after about 10
+/// s.
 const GRACE: Duration = Duration::from_secs(8);
 
-/// Longest time for which a difference is only a warning while a node still fetches or loads: a large model takes minutes.
+/// Longest time for which a difference is only a warning while a node still fetches or loads: a large model takes
+/// minutes.
 const TRANSIT_MAX: Duration = Duration::from_secs(600);
 
 /// The models in which nodes differ now.
@@ -67,7 +69,7 @@ mod tests {
 
     use super::{super::survey::testing::part, *};
 
-    /// Returns the diagnostics after the nodes were like this for so long.
+    /// Returns the diagnostics after `rows` have been unchanged for `time`.
     fn after(time: Duration, rows: &[MemberRow]) -> Vec<Diagnostic> {
         let (survey, start) = (Survey::of(rows), Instant::now());
         let mut differences = Differences::default();

@@ -11,7 +11,7 @@ use super::survey::serves;
 /// Time for a gateway that has just started to find the nodes, and for a node to restart.
 const GRACE: Duration = Duration::from_secs(8);
 
-/// The missing models for which jobs wait, each with the time since when.
+/// The missing models that jobs are waiting for, and when each was first found missing.
 #[derive(Debug, Default)]
 pub(super) struct WaitingJobs(BTreeMap<ModelName, Instant>);
 

@@ -1,4 +1,4 @@
-//! What runs beside the calls of a member. None of it ends by itself: an end is a defect, and ends the member.
+//! A member's background tasks. None of them should return: one that does is a bug, and stops the member.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ use crate::{
 };
 
 impl RunningMember {
-    /// Keeps up to date what this member knows of the others, and what they know of it.
+    /// Tracks the state of the other members, and announces this member's.
     pub(super) fn follow_cluster(&mut self, skews: Arc<ClockSkews>) {
         let clock = self.service.credentials.clock().clone();
         let Self { local, mesh, discovery, cluster_state, node, background, .. } = self;
@@ -54,7 +54,7 @@ impl RunningMember {
             clock_check::check_again(skews, clock, Arc::clone(local), discovery.clone(), mesh.clone());
         background.spawn(clocks);
         background.spawn(down_members::learn(Arc::clone(local), discovery.clone(), mesh.clone()));
-        background.spawn(free_memory::give_back());
+        background.spawn(free_memory::purge_periodically());
         if let Some(services) = &self.services {
             let limits = ClusterLimits {
                 shared: Arc::clone(&services.shared),
@@ -82,7 +82,7 @@ impl RunningMember {
         self.background.spawn(agent.run());
     }
 
-    /// Copies models from the other members, and gives them those that are here.
+    /// Fetches models from other members, and serves local ones to them.
     pub(super) fn share_models(
         &mut self,
         catalog: Catalog,
@@ -104,8 +104,8 @@ impl RunningMember {
         self.background.spawn(Box::pin(sharing.run()));
     }
 
-    /// Keeps copies of the members' jobs where the settings say so, and has those of the gateway here copied.
-    pub(super) fn copy_jobs(&mut self) {
+    /// Runs a job replication server if configured, and replicates the local gateway's jobs.
+    pub(super) fn replicate_jobs(&mut self) {
         let engine = ServerDriver {
             local: Arc::clone(&self.local),
             cluster_state: Arc::clone(&self.cluster_state),
@@ -123,7 +123,8 @@ impl RunningMember {
         self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
     }
 
-    /// Follows who keeps records. With a gateway, records what the settings ask for, and lets it read those of the cluster.
+    /// Tracks the members that store records. On a gateway, also starts the recorder and gives access to the cluster's
+    /// records.
     pub(super) fn keep_records(&mut self) {
         let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
         let keepers = records::Keepers::new(local, cluster_state, self.mesh.clone(), self.settings.clone());
@@ -169,15 +170,15 @@ impl RunningMember {
         let driver =
             Driver { directory, discovery: self.discovery.clone(), gateway, own_node_gateway, recorder };
         let closing = self.closing.clone();
-        // Waited for like the gateway, so that the PLCs hear of the end.
+        // Shutdown waits for this task as it does for the gateway, so that the PLCs are notified.
         self.gateway.spawn(async move {
             Box::pin(driver.run(closing)).await;
             Ok(())
         });
     }
 
-    /// Tells people and programs how this member is: its problems, and keep-alives to systemd.
-    /// `sharing` is what is wrong with copied models.
+    /// Reports this member's problems, and sends keep-alives to systemd. `sharing` holds any model distribution
+    /// problem.
     pub(super) fn report(&mut self, sharing: SharingProblem) {
         let ca = self.service.ca.clone();
         let engine = Arc::clone(&self.service.engine);
@@ -193,7 +194,7 @@ impl RunningMember {
             },
             engine,
         };
-        self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
+        self.background.spawn(problems.run(Arc::clone(&self.local), self.discovery.clone()));
         let service = Arc::clone(&self.service);
         let monitor = HealthMonitor {
             local: Arc::clone(&self.local),
@@ -217,15 +218,15 @@ impl RunningMember {
         self.background.spawn(watchdog.run());
     }
 
-    /// Makes the backups that the settings ask for, and reports all backups.
+    /// Runs scheduled backups, and reports the status of all backups.
     pub(super) fn schedule_backups(&mut self, source: ConfigSource) {
         let (local, discovery) = (Arc::clone(&self.local), self.discovery.clone());
         let schedule = BackupSchedule { local, discovery, settings: self.settings.clone(), source };
         self.background.spawn(Box::pin(schedule.run()));
     }
 
-    /// Ends a restored member if it meets the machine that it is a copy of, before its CA revokes that one.
-    pub(super) fn spare_original(&mut self, original: crate::backup::Original) {
+    /// Stops a restored member if its original is running, before its CA revokes that original.
+    pub(super) fn protect_original(&mut self, original: crate::backup::Original) {
         let (ca, credentials) = (self.service.ca.clone(), self.service.credentials.clone());
         ca.keep_held(true);
         let guard = Box::pin(original.guard(
@@ -241,7 +242,7 @@ impl RunningMember {
         });
     }
 
-    /// Follows the machine's addresses. `published` is what the commands on this machine were told.
+    /// Tracks the machine's addresses. `published` is the current content of the address file.
     pub(super) fn follow_addresses(&mut self, own: OwnAddresses, sockets: Sockets, published: AddressFile) {
         let watch = AddressWatch {
             own,
@@ -255,8 +256,8 @@ impl RunningMember {
         self.background.spawn(watch.follow());
     }
 
-    /// Carries out what operators tell this member while it runs: by a call, or by SIGHUP.
-    pub(super) fn take_orders(
+    /// Handles operator commands, which arrive by RPC or SIGHUP.
+    pub(super) fn handle_commands(
         &mut self,
         config: &Config,
         orders: OperatorOrders,

@@ -1,4 +1,4 @@
-//! Who this member is: the identity that is there, one for a token, or that of a new cluster.
+//! Establishes this member's identity: loads it, obtains it with a token, or creates a new cluster.
 
 use std::{
     fs,
@@ -27,36 +27,35 @@ use tokio::{net::lookup_host, time::timeout};
 use super::options::RunOptions;
 use crate::config::Config;
 
-/// Longest wait for the name service, for seeds that are not needed.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
+/// DNS timeout for the token's seeds, which are optional.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the identity came here.
+/// How the member obtained its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdentityOrigin {
-    /// It was there.
+    /// The identity was already on disk.
     Existing,
-    /// A cluster was made.
+    /// A new cluster was created.
     Created,
-    /// A token made this machine a member.
+    /// The machine joined with a token.
     Joined,
 }
 
-/// What a member goes by when it starts.
+/// The identity and related state that a member starts with.
 pub(crate) struct Bootstrap {
     pub(crate) identity: Arc<Identity>,
     pub(crate) origin: IdentityOrigin,
     pub(crate) clock: Clock,
-    /// The cluster's authority, where its key is here and serves.
+    /// The cluster's CA, if its key is on this machine and usable.
     pub(crate) authority: Option<Authority>,
-    /// Why an authority that is here cannot be read.
+    /// Why the local CA cannot be used.
     pub(crate) problem: Option<String>,
-    /// Where the token says that members are.
+    /// The member addresses from the join token.
     pub(crate) seeds: Vec<SocketAddr>,
 }
 
 impl Bootstrap {
-    /// The token for the second machine of a cluster that was made just now. Without it a person makes one with a
-    /// command.
+    /// Creates a join token if the cluster was just created. On failure, the operator can create one with the CLI.
     pub(super) fn first_token(&self) -> Option<Token> {
         let authority = self.authority.as_ref().filter(|_| self.origin == IdentityOrigin::Created)?;
         let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
@@ -70,10 +69,10 @@ impl Bootstrap {
     }
 }
 
-/// Finds out who this member is. Waits for nobody but with a token.
+/// Loads or obtains this member's identity. Waits for the network only if there is a token.
 ///
 /// # Errors
-/// The identity cannot be used, there is none and none may be made, or the machine could not join.
+/// The identity is unusable, it is missing and must not be created, or the join fails.
 pub(crate) async fn bootstrap(
     config: &Config,
     roles: Roles,
@@ -81,12 +80,12 @@ pub(crate) async fn bootstrap(
 ) -> Result<Bootstrap, MemberError> {
     let clock = Clock::kept_in(&state_directory(config));
     let directory = config.data_dir().join(IDENTITY_DIRECTORY);
-    let present = match Identity::load(&directory) {
+    let existing = match Identity::load(&directory) {
         Ok(identity) => Some(identity),
         Err(IdentityError::Missing(_)) => None,
         Err(error) => return Err(unusable(config, error)),
     };
-    let (identity, origin) = match (present, &options.join) {
+    let (identity, origin) = match (existing, &options.join) {
         (Some(identity), None) => (identity, IdentityOrigin::Existing),
         (Some(identity), Some(token)) => {
             check_same_cluster(config, &identity, token)?;
@@ -97,7 +96,8 @@ pub(crate) async fn bootstrap(
         (None, None) => create_or_load(config, roles, options, &clock)?,
     };
     check_role(config, roles, &identity)?;
-    // The authority signed it, so its time has begun: the first that a board in 1970 knows of its cluster's time.
+    // The CA signed the certificate, so `not_before` has passed. On a board that boots in 1970, this is the first
+    // evidence of the cluster's time.
     clock.learn(identity.not_before());
     if let Some(behind) = clock.behind() {
         tracing::warn!(
@@ -128,8 +128,8 @@ fn create_or_load(
     let name = config.name();
     let lifetimes = config.lifetimes();
     let may_create = !options.no_init;
-    let made = Identity::ensure_with(&data, &name, wanted_role(roles), may_create, lifetimes, clock.now());
-    match made {
+    let ensured = Identity::ensure_with(&data, &name, wanted_role(roles), may_create, lifetimes, clock.now());
+    match ensured {
         Ok((identity, true)) => Ok((identity, IdentityOrigin::Created)),
         Ok((identity, false)) => Ok((identity, IdentityOrigin::Existing)),
         Err(error @ IdentityError::Missing(_)) => {
@@ -141,7 +141,7 @@ fn create_or_load(
     }
 }
 
-/// Becomes a member of the token's cluster. The identity is on the disk when this returns.
+/// Joins the token's cluster. The identity is on disk when this returns.
 async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, MemberError> {
     let data = config.data_dir();
     let role = wanted_role(roles);
@@ -162,7 +162,7 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
     let directory = data.join(IDENTITY_DIRECTORY);
     let spent = "free disk space or fix the directory, and create a new token (`lineside token create` on the CA host): this one is \
          used";
-    // Before the identity: no power cut may leave a member that does not know that it lacks the pushed settings.
+    // Written before the identity, so that even after a power cut the member knows that it lacks the pushed settings.
     mark_joining(&data, seeds(token).await).or_fail(
         FailureKind::Failed,
         format!("cannot write to {}", data.display()),
@@ -175,7 +175,7 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
     )?;
     let identity =
         Identity::load(&directory).or_fail(FailureKind::Failed, "the new identity cannot be used", spent)?;
-    remember(&state_directory(config), token);
+    record_join(&state_directory(config), token);
     tracing::info!(node = %identity.node(), cluster = %identity.cluster(), "this machine is a member now");
     Ok(identity)
 }
@@ -183,21 +183,21 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
 fn join_failure(failure: &EnrolFailure, role: Role) -> MemberError {
     let exit = match failure {
         EnrolFailure::NoAnswer { .. } => FailureKind::Unreachable,
-        // The same would happen at every start: a supervisor should stop.
+        // Every start would fail alike, so a supervisor should not retry.
         EnrolFailure::Refused { fate: TokenFate::Spent, .. } => FailureKind::Config,
         EnrolFailure::Refused { .. } | EnrolFailure::Answer { .. } => FailureKind::Failed,
     };
-    // What to do is part of each. But a CA host of 0.5.0 admits no gateway with a node's token.
+    // Each failure includes its own remedy. However, a 0.5.0 CA host does not admit a gateway with a node token.
     let needs_role = matches!(exit, FailureKind::Config) && role == Role::Gateway;
     let remedy = if needs_role { "run `lineside token create --role gateway` on that machine" } else { "" };
     MemberError::new(exit, "this machine could not join the cluster", failure, remedy)
 }
 
-/// Keeps which authority's token it was. Without it the machine works all the same.
-fn remember(state: &Path, token: &Token) {
-    let kept = disk::make_private_subdirectory(state)
+/// Records which CA issued the token. Best effort: the member works without the record.
+fn record_join(state: &Path, token: &Token) {
+    let saved = disk::make_private_subdirectory(state)
         .and_then(|()| disk::write_whole(&state.join(JOINED_FILE), hex(token.authority()).as_bytes(), 0o600));
-    if let Err(error) = kept {
+    if let Err(error) = saved {
         tracing::warn!(%error, "cannot record which token this machine joined with");
     }
 }
@@ -206,7 +206,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A flag that stayed where it was must be of the cluster that this machine is in.
+/// Checks that a leftover `--join` token belongs to this member's cluster.
 fn check_same_cluster(config: &Config, identity: &Identity, token: &Token) -> Result<(), MemberError> {
     let joined = || fs::read_to_string(state_directory(config).join(JOINED_FILE)).unwrap_or_default();
     if identity.trust().has_authority(token.authority()) || joined() == hex(token.authority()) {
@@ -257,9 +257,10 @@ fn check_role(config: &Config, roles: Roles, identity: &Identity) -> Result<(), 
     Err(MemberError::new(FailureKind::Config, unusable_text(config), why, remedy))
 }
 
-/// The identity, unless it was revoked. One whose time ended while this machine was off is renewed: at once by the
-/// authority on this machine, whom there would be nobody to ask, else by the trust agent as soon as it finds a member
-/// with the key. Meanwhile this member runs and serves alone, because nothing is mended by a start that fails.
+/// Renews an identity that expired while the machine was off. Fails if it was revoked.
+///
+/// A local CA renews it immediately, since there may be no other CA host. Otherwise the trust agent does, as soon as it
+/// finds one. Until then the member serves alone, because failing to start would fix nothing.
 fn renew_if_expired(
     config: &Config,
     identity: Identity,
@@ -302,8 +303,8 @@ fn renew_own(
 ) -> anyhow::Result<Identity> {
     let request = CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
-    let answer = authority.renew(identity.holder(), &params, now)?;
-    Identity::store_renewed(directory, &request.renew(identity, &answer)?)?;
+    let response = authority.renew(identity.holder(), &params, now)?;
+    Identity::store_renewed(directory, &request.renew(identity, &response)?)?;
     Ok(Identity::load(directory)?)
 }
 
@@ -314,7 +315,7 @@ fn unusable_text(config: &Config) -> String {
 fn unusable(config: &Config, error: IdentityError) -> MemberError {
     let error = anyhow::Error::from(error);
     let io = error.chain().find_map(|cause| cause.downcast_ref::<std::io::Error>());
-    // A full disk is no mistake in the settings: a supervisor should try again.
+    // A full disk is not a configuration error, so a supervisor should retry.
     if io.is_some_and(|io| io.kind() == ErrorKind::StorageFull) {
         MemberError::new(
             FailureKind::Failed,
@@ -327,7 +328,7 @@ fn unusable(config: &Config, error: IdentityError) -> MemberError {
     }
 }
 
-/// The members that the token names, to be asked first in this start. What cannot be resolved is not needed.
+/// Resolves the token's addresses, which this start dials first. Skips those that do not resolve.
 async fn seeds(token: &Token) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     let resolving = async {
@@ -338,7 +339,7 @@ async fn seeds(token: &Token) -> Vec<SocketAddr> {
             }
         }
     };
-    let _in_time = timeout(RESOLVE_WITHIN, resolving).await;
+    let _in_time = timeout(RESOLVE_TIMEOUT, resolving).await;
     found
 }
 
@@ -406,8 +407,8 @@ mod tests {
             refused.to_string().contains("never") && refused.to_string().contains("was not used"),
             "{refused}"
         );
-        // As after a rotation: the authority of the token is gone, and the machine joined with it.
-        remember(&state_directory(&config), &other);
+        // Simulates a rotation: the machine joined with this token, whose CA has since been replaced.
+        record_join(&state_directory(&config), &other);
         assert!(bootstrap(&config, NODE, &options).await.is_ok());
     }
 

@@ -1,4 +1,4 @@
-//! Makes this member's discovery from its settings, and has it gossip over the members' port.
+//! Configures discovery, and starts gossip on the mesh port.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 
-/// Reads what is known from the last run, and counts this start.
+/// Loads the discovery state of the previous run, and increments the epoch.
 pub(super) fn open(
     config: &Config,
     identity: &Identity,
@@ -41,7 +41,7 @@ pub(super) fn open(
     )
 }
 
-/// Begins to gossip over the listening mesh. The tracker has the dials that discovery asks for.
+/// Starts gossip over the listening mesh. The returned tracker holds discovery's dial tasks.
 pub(super) fn start(
     opened: Opened,
     local: &LocalMember,

@@ -1,23 +1,23 @@
-//! Gives memory back to the system after a burst.
+//! Returns memory to the operating system after a burst.
 //!
-//! mimalloc, the allocator, keeps free memory for a second, and then looks for what it can give back only when it is asked for
-//! a large piece. A member that was sent many large bodies, and has nothing to do since, would keep them for good.
+//! mimalloc retains free memory for a second, and then purges it only during a large allocation. A member that goes
+//! idle after receiving many large bodies would therefore hold that memory indefinitely.
 
 use std::{hint::black_box, time::Duration};
 
 use tokio::time::sleep;
 
-/// How often the allocator gets to look. It costs microseconds.
-const EVERY: Duration = Duration::from_secs(10);
+/// A purge takes microseconds.
+const PURGE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Large enough for a piece of its own.
-const ASKED_BYTES: usize = 1 << 20;
+/// Large enough to get a dedicated block from the allocator.
+const TRIGGER_BYTES: usize = 1 << 20;
 
-/// Has the allocator look now and then. Never ends.
-pub(super) async fn give_back() -> &'static str {
+/// Triggers a purge at every interval. Never returns.
+pub(super) async fn purge_periodically() -> &'static str {
     loop {
-        sleep(EVERY).await;
-        // Nothing is written to it, so that it takes no memory itself.
-        drop(black_box(Vec::<u8>::with_capacity(ASKED_BYTES)));
+        sleep(PURGE_INTERVAL).await;
+        // The buffer is never written, so it uses no physical memory.
+        drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
     }
 }

@@ -13,7 +13,7 @@ use lineside_member_control::{
 
 use crate::config::{Config, Origin, PORTS_FILE, Settings};
 
-/// The ports above the default that are tried.
+/// How many ports above the default are tried.
 const RANGE: u16 = 500;
 
 /// The longest name of a member.
@@ -26,10 +26,11 @@ const MEMBERS_KEY: &str = "member.listen";
 pub(super) struct MovedPorts(Vec<(&'static str, SocketAddr)>);
 
 impl MovedPorts {
-    /// Changes the ports in `settings` that nobody has set and that are taken.
+    /// Replaces the ports in `settings` that are left at their defaults and are in use.
     pub(super) fn find(settings: &mut Settings, roles: Roles, has_token: bool) -> Self {
         let (state, mut moved) = (state_directory(&settings.config), Self::default());
-        // A founder beside another member is usually a mistake. And after the first start, others know the ports.
+        // Founding a cluster beside another member is usually a mistake. After the first start, peers rely on the
+        // ports.
         if state.join("epoch").exists() || !(has_token || state.join(JOINED_FILE).exists()) {
             return moved;
         }
@@ -52,7 +53,7 @@ impl MovedPorts {
         if !bind(usual).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
             return;
         }
-        // Members that start at the same time begin their searches apart.
+        // Members that start simultaneously search from different offsets.
         let first = (std::process::id() % u32::from(RANGE)) as u16;
         let mut others =
             (0..RANGE).map(|step| SocketAddr::new(usual.ip(), usual.port() + 1 + (first + step) % RANGE));
@@ -62,7 +63,8 @@ impl MovedPorts {
         }
     }
 
-    /// Returns the settings to join with. A further member on a machine adds its data directory to the host's name.
+    /// Returns the settings to join with. An additional member on a machine appends its data directory to the host
+    /// name.
     pub(super) fn with_own_name(&self, config: &Config) -> Config {
         let mut named = config.clone();
         if config.member.name.is_none() && self.0.iter().any(|(key, _)| *key == MEMBERS_KEY) {
@@ -75,7 +77,7 @@ impl MovedPorts {
         named
     }
 
-    /// Keeps the ports for later starts.
+    /// Persists the ports for later starts.
     pub(super) fn store(&self, config: &Config) -> Result<(), MemberError> {
         if self.0.is_empty() {
             return Ok(());

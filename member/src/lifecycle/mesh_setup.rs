@@ -1,4 +1,4 @@
-//! Opens the port for members.
+//! Binds the mesh port.
 
 use std::{io::ErrorKind, sync::Arc};
 
@@ -12,7 +12,7 @@ use lineside_mesh::{AddressBook, BindError, Mesh, MeshConfig, Timing};
 
 use crate::config::Config;
 
-/// Opens the mesh on the members' port, where machines also ask to join if this member has the authority's key.
+/// Binds the mesh. On a CA host, the same port also accepts join requests.
 pub(super) fn listen(
     config: &Config,
     credentials: &Credentials,
@@ -24,15 +24,15 @@ pub(super) fn listen(
     let mesh_config =
         MeshConfig { timing: Timing::of_gossip(), addresses, ..MeshConfig::listening(config.member.listen) };
     let mesh = Mesh::bind(mesh_config, credentials.clone(), presence.clone(), service.clone())
-        .map_err(|error| not_listening(&error))?;
+        .map_err(|error| bind_error(&error))?;
     if ca.is_open() {
         mesh.set_enrolment(Some(Arc::new(ca.clone())));
     }
     Ok(mesh)
 }
 
-/// Why there is no socket for members, and which address would do.
-pub(super) fn not_listening(error: &BindError) -> MemberError {
+/// Converts a bind failure into an error with a remedy.
+pub(super) fn bind_error(error: &BindError) -> MemberError {
     let (why, remedy) = match error {
         BindError::Listen { address, source } if source.kind() == ErrorKind::AddrNotAvailable => (
             format!("{} is not an address of this machine", address.ip()),
@@ -54,10 +54,10 @@ mod tests {
     #[test]
     fn an_address_that_cannot_be_had_names_what_to_do() {
         let address = ([10, 9, 9, 9], 7443).into();
-        let told =
-            |kind: ErrorKind| not_listening(&BindError::Listen { address, source: kind.into() }).to_string();
-        assert!(told(ErrorKind::AddrNotAvailable).contains("not an address of this machine"));
-        assert!(told(ErrorKind::AddrInUse).contains("another member"));
-        assert!(told(ErrorKind::PermissionDenied).contains("cannot listen on 10.9.9.9:7443"));
+        let message =
+            |kind: ErrorKind| bind_error(&BindError::Listen { address, source: kind.into() }).to_string();
+        assert!(message(ErrorKind::AddrNotAvailable).contains("not an address of this machine"));
+        assert!(message(ErrorKind::AddrInUse).contains("another member"));
+        assert!(message(ErrorKind::PermissionDenied).contains("cannot listen on 10.9.9.9:7443"));
     }
 }

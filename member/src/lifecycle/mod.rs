@@ -1,4 +1,4 @@
-//! How a member starts, runs and ends: identity, settings, signals, supervisor.
+//! A member's startup, reload and shutdown: identity, settings, signals and systemd.
 
 mod background;
 pub(crate) mod bootstrap;

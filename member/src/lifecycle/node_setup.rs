@@ -1,4 +1,4 @@
-//! Makes the node of this member from its settings: the models, how they are chosen, and how they are tried.
+//! Configures this member's node: its model repository, model control and validation.
 
 use lineside_certs::Identity;
 use lineside_member_control::{
@@ -12,20 +12,20 @@ use lineside_node::{
 
 use crate::config::{self, Config, Control};
 
-/// Starts the node with the ONNX Runtime that was found.
+/// Starts the node with the given ONNX Runtime library.
 ///
 /// # Errors
-/// The model repository cannot be used, or the system gives no threads.
+/// The model repository cannot be used, or a thread cannot be spawned.
 pub(crate) fn start_node(
     config: &Config,
     identity: &Identity,
-    found: RuntimeLibrary,
+    library: RuntimeLibrary,
     cluster: ClusterModels,
     load_check: Option<LoadCheck>,
 ) -> Result<Node, MemberError> {
-    tracing::debug!(library = %found.path.display(), origin = %found.origin, "ONNX Runtime found");
+    tracing::debug!(library = %library.path.display(), origin = %library.origin, "ONNX Runtime found");
     if config.node.models.is_none() {
-        // The usual place is made, so that there is somewhere to put models; one that was named must be there.
+        // Create the default repository, so that users can add models. A configured one must already exist.
         let models = config.models_dir();
         std::fs::create_dir_all(&models).or_fail(
             FailureKind::Failed,
@@ -40,7 +40,7 @@ pub(crate) fn start_node(
         sessions: config.node.sessions.map_or_else(cores, count),
         queue_max: count(config.node.queue_max),
         adaptive: config.node.adaptive,
-        library: found.path,
+        library: library.path,
         control: control(&config.node),
         on_demand: config.node.on_demand,
         memory_max: (config.node.memory_max.0 != 0).then_some(config.node.memory_max.0),
@@ -66,13 +66,13 @@ fn control(node: &config::Node) -> ModelControl {
         Control::Watch => ModelControl::Watch { settle: node.settle },
         Control::Poll => ModelControl::Poll { every: node.poll_interval },
         Control::Explicit => ModelControl::Explicit {
-            // Whatever is no name was refused with the settings.
+            // Invalid names were rejected when the settings were validated.
             load: node.load.as_ref().map(|names| names.iter().filter_map(|name| name.parse().ok()).collect()),
         },
     }
 }
 
-/// Models are tried by this program itself.
+/// Returns the configuration for validating models in a child process of this executable.
 pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
     let program = lineside_disk::own_program().or_fail(
         FailureKind::Failed,
@@ -87,14 +87,14 @@ pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
     })
 }
 
-/// Three quarters of the machine's or the cgroup's memory, so that models that take all they can do not make the
-/// system end something else. Where the system does not tell, as much as any model of 2 GiB needs.
+/// Returns three quarters of the machine's or the cgroup's memory, so that models cannot trigger the OOM killer. If the
+/// total is unknown, returns enough for any 2 GiB model.
 pub(super) fn usable_memory() -> u64 {
     const UNKNOWN: u64 = 8 << 30;
-    const LEAST: u64 = 1 << 30;
-    let told = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = told.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB"));
+    const MIN: u64 = 1 << 30;
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB"));
     let total = total.and_then(|kibibytes| kibibytes.trim().parse::<u64>().ok());
-    let of_machine = total.map_or(UNKNOWN, |kibibytes| (kibibytes.saturating_mul(1024) / 4 * 3).max(LEAST));
-    lineside_disk::cgroup::memory().map_or(of_machine, |cgroup| of_machine.min(cgroup.limit / 4 * 3))
+    let machine_limit = total.map_or(UNKNOWN, |kibibytes| (kibibytes.saturating_mul(1024) / 4 * 3).max(MIN));
+    lineside_disk::cgroup::memory().map_or(machine_limit, |cgroup| machine_limit.min(cgroup.limit / 4 * 3))
 }

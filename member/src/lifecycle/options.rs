@@ -1,4 +1,4 @@
-//! What the caller of a member decides beside its settings.
+//! Run options, which the caller passes in addition to the settings.
 
 use std::sync::Arc;
 
@@ -10,28 +10,28 @@ use lineside_member_control::{cordon::DrainSignal, reload_signal::ReloadSignal};
 use super::{started::Started, systemd_notify::SystemdNotifier};
 use crate::config::ConfigSource;
 
-/// Greets the person who started a member, once it takes part. What it gives back runs beside the member.
+/// A callback for when the member is up, such as to print a banner. The returned future runs in the background.
 pub type OnStarted = Arc<dyn Fn(Started) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// How a member runs, beyond its configuration.
 #[derive(Clone, Default)]
 pub struct RunOptions {
-    /// Ends when stdin does: whoever started it has gone.
+    /// Shuts down when stdin closes, which means that the parent process has exited.
     pub exit_with_parent: bool,
-    /// Fails without an identity instead of making a cluster.
+    /// Fails if there is no identity, instead of creating a cluster.
     pub no_init: bool,
-    /// Makes this machine a member, where it is none yet.
+    /// A token to join with, unless this machine is already a member.
     pub join: Option<Token>,
-    /// Where its settings came from, for reading them again.
+    /// The source of the settings, for reloads.
     pub config_source: ConfigSource,
-    /// The order to leave, when it comes by a call.
+    /// Signals a shutdown that was requested by RPC.
     pub drain: DrainSignal,
-    /// The order to read the settings again, when it comes by a call.
+    /// Signals a reload that was requested by RPC.
     pub reload: ReloadSignal,
-    /// Who started it and wants to hear of it.
+    /// Notifies the supervisor of state changes.
     pub systemd: Arc<SystemdNotifier>,
-    /// The log of this process, whose level admins and settings change.
+    /// Controls the log level, which admins and settings can change.
     pub log: Option<Arc<dyn LogControl>>,
-    /// Who greets the person at the terminal.
+    /// Called once the member is up.
     pub on_started: Option<OnStarted>,
 }

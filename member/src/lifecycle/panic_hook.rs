@@ -1,6 +1,6 @@
-//! Panics: told in the log with their place, whatever becomes of the thread that panicked, and counted.
+//! Logs each panic with its location and counts it, whether or not the thread survives.
 //!
-//! What they end is in this module's parent. The count is in what the member says of its health.
+//! The crate documentation lists what a panic stops. The count appears in the member's systemd status.
 
 use std::{
     any::Any,
@@ -11,7 +11,7 @@ use std::{
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// From now on panics are lines in the log, in the form that it has, in the place of text on stderr.
+/// Sends panics to the log, in its format, instead of printing them to stderr.
 pub(crate) fn install() {
     panic::set_hook(Box::new(log_panic));
 }

@@ -1,4 +1,4 @@
-//! That this member can have its ports: found out before a cluster is made, or a token used up, for one that cannot start.
+//! Checks the ports early, so that a member that cannot start neither creates a cluster nor spends a token.
 
 use std::{
     io::ErrorKind,
@@ -10,16 +10,16 @@ use lineside_member_control::{error::MemberError, roles::Roles};
 use lineside_member_serving::gateway::setup::not_serving;
 use lineside_mesh::BindError;
 
-use super::mesh_setup::not_listening;
+use super::mesh_setup::bind_error;
 use crate::config::Config;
 
-/// Opens each port and closes it again.
+/// Binds and releases each port.
 ///
 /// # Errors
-/// One cannot be had: in the words of its real opening, which comes later and may still fail.
+/// A port is unavailable. The error matches that of the real bind, which comes later and may still fail.
 pub(crate) fn check(config: &Config, roles: Roles) -> Result<(), MemberError> {
     let address = config.member.listen;
-    UdpSocket::bind(address).map_err(|source| not_listening(&BindError::Listen { address, source }))?;
+    UdpSocket::bind(address).map_err(|source| bind_error(&BindError::Listen { address, source }))?;
     let ports = [("http", Some(config.gateway.http)), ("grpc", config.gateway.grpc)];
     for (setting, address) in ports.into_iter().filter(|_| roles.gateway) {
         let Some(address) = address else { continue };

@@ -1,4 +1,4 @@
-//! Reads the settings again when somebody asks for it (SIGHUP), and puts in force what can change while a member runs.
+//! Reloads the settings on request (SIGHUP), and applies those that can change at runtime.
 
 use std::sync::Arc;
 
@@ -11,28 +11,28 @@ use tokio::sync::watch;
 use super::{running_member::RunningMember, systemd_notify::SystemdNotifier};
 use crate::config::{ChangedKeys, Config, ConfigSource, Settings};
 
-/// What of a member follows its settings.
+/// Applies reloaded settings to the member's components.
 pub(crate) struct Reloader {
     pub(crate) config_source: ConfigSource,
-    /// The settings of the start, with each live change since.
+    /// The startup settings, plus all live changes since.
     pub(crate) in_force: Settings,
-    /// Their [`Config`]. Rings at every reading: what they name may be another file under the same name.
+    /// Publishes the effective [`Config`] on every reload, even if unchanged: the files that it names may have changed.
     pub(crate) settings: watch::Sender<Arc<Config>>,
-    /// The gateway, where there is one, and whether models run beside it.
+    /// The gateway, if any, and whether this member also runs a node.
     pub(crate) gateway: Option<(Arc<Services>, bool)>,
-    /// By which that gateway chooses nodes.
+    /// The gateway's load balancing policy.
     pub(crate) policy: Arc<RoutingPolicy>,
-    /// Waits for the end of what it has ordered.
+    /// Notified when a reload finishes, which systemd waits for.
     pub(crate) systemd: Arc<SystemdNotifier>,
-    /// The log of this process, whose level is a setting.
+    /// Applies `log.level`.
     pub(crate) log: Option<Arc<dyn LogControl>>,
 }
 
 impl Reloader {
-    /// Runs until it is aborted, or nobody can ask any more.
-    pub(crate) async fn run(mut self, mut orders: watch::Receiver<u64>) -> &'static str {
+    /// Runs until it is aborted, or the `reloads` channel closes.
+    pub(crate) async fn run(mut self, mut reloads: watch::Receiver<u64>) -> &'static str {
         let files = FileWorker::default();
-        while orders.changed().await.is_ok() {
+        while reloads.changed().await.is_ok() {
             self.systemd.reloading();
             let config_source = self.config_source.clone();
             let has_gateway = self.gateway.is_some();
@@ -42,7 +42,7 @@ impl Reloader {
                 Ok(checked)
             });
             match loaded.await {
-                Ok(Ok(loaded)) => self.put_in_force(&loaded),
+                Ok(Ok(loaded)) => self.apply(&loaded),
                 Ok(Err(invalid)) => {
                     for mistake in &invalid.mistakes {
                         tracing::error!(
@@ -60,8 +60,8 @@ impl Reloader {
         "the reload listener"
     }
 
-    fn put_in_force(&mut self, new: &Settings) {
-        let present = Arc::clone(&self.settings.borrow());
+    fn apply(&mut self, new: &Settings) {
+        let current = Arc::clone(&self.settings.borrow());
         let mut changed = ChangedKeys::between(&self.in_force, new);
         if self.gateway.is_none() {
             changed.drop_gateway_keys();
@@ -77,7 +77,7 @@ impl Reloader {
             }
         }
         self.policy.put_in_force(&next.gateway);
-        if next.log.level != present.log.level
+        if next.log.level != current.log.level
             && let Some(log) = &self.log
             && let Err(error) = log.set_level(&next.log.level)
         {
@@ -120,7 +120,7 @@ mod tests {
         _home: tempfile::TempDir,
         file: PathBuf,
         settings: watch::Receiver<Arc<Config>>,
-        orders: watch::Sender<u64>,
+        reloads: watch::Sender<u64>,
         _tasks: JoinSet<&'static str>,
     }
 
@@ -132,20 +132,20 @@ mod tests {
             let config_source = ConfigSource { file: Some(file.clone()), flags: Vec::new() };
             let in_force = config_source.settings().expect("good settings");
             let (settings, seen) = watch::channel(Arc::new(in_force.config.clone()));
-            let (orders, ordered) = watch::channel(0);
+            let (reloads, receiver) = watch::channel(0);
             let mut tasks = JoinSet::new();
             let policy = RoutingPolicy::new(&settings.borrow().gateway);
             let systemd = Arc::default();
             tasks.spawn(
                 Reloader { config_source, in_force, settings, gateway: None, policy, systemd, log: None }
-                    .run(ordered),
+                    .run(receiver),
             );
-            Self { _home: home, file, settings: seen, orders, _tasks: tasks }
+            Self { _home: home, file, settings: seen, reloads, _tasks: tasks }
         }
 
-        async fn reads(&mut self, text: &str) -> Arc<Config> {
+        async fn reload(&mut self, text: &str) -> Arc<Config> {
             fs::write(&self.file, text).expect("writable");
-            self.orders.send_modify(|count| *count += 1);
+            self.reloads.send_modify(|count| *count += 1);
             timeout(PATIENCE, self.settings.changed()).await.expect("soon").expect("it runs");
             Arc::clone(&self.settings.borrow_and_update())
         }
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn what_can_change_is_in_force_and_the_rest_waits_for_a_restart() {
         let mut machine = Machine::start("[gateway]\nrate_per_second = 5\n");
-        let now = machine.reads("[gateway]\nrate_per_second = 7\nhttp = \"127.0.0.1:1\"\n").await;
+        let now = machine.reload("[gateway]\nrate_per_second = 7\nhttp = \"127.0.0.1:1\"\n").await;
         assert_eq!(now.gateway.rate_per_second, 7);
         assert_eq!(now.gateway.http, Config::default().gateway.http);
     }
@@ -163,16 +163,16 @@ mod tests {
     async fn routes_are_in_force_without_a_restart() {
         let mut machine = Machine::start("");
         let route = "routes = [{ model = 'small', targets = [{ model = 'large', when = ['failed'] }] }]";
-        assert_eq!(machine.reads(route).await.gateway.routing.routes.len(), 1);
-        assert!(machine.reads("").await.gateway.routing.routes.is_empty());
+        assert_eq!(machine.reload(route).await.gateway.routing.routes.len(), 1);
+        assert!(machine.reload("").await.gateway.routing.routes.is_empty());
     }
 
     #[tokio::test]
     async fn a_broken_file_changes_nothing_and_a_mended_one_is_read() {
         let mut machine = Machine::start("[gateway]\nrate_per_second = 5\n");
         fs::write(&machine.file, "[gateway]\nrate_per_second = \"many\"\nburst = 3\n").expect("writable");
-        machine.orders.send_modify(|count| *count += 1);
-        let now = machine.reads("[gateway]\nrate_per_second = 6\n").await;
+        machine.reloads.send_modify(|count| *count += 1);
+        let now = machine.reload("[gateway]\nrate_per_second = 6\n").await;
         assert_eq!((now.gateway.rate_per_second, now.gateway.burst), (6, Config::default().gateway.burst));
     }
 }

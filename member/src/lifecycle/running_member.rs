@@ -1,4 +1,4 @@
-//! A member that takes part.
+//! A running member.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{stop::StopReason, systemd_notify::SystemdNotifier};
 use crate::config::Config;
 
-/// Its parts, for as long as it runs.
+/// The components of a running member.
 pub(crate) struct RunningMember {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) mesh: Mesh,
@@ -25,37 +25,36 @@ pub(crate) struct RunningMember {
     pub(crate) cluster_state: Arc<ClusterState>,
     pub(crate) node: Option<Node>,
     pub(crate) service: Arc<MemberService>,
-    /// The gateway's limits and counters; told first that it is leaving.
+    /// The gateway's limits and counters. Notified first at shutdown.
     pub(crate) services: Option<Arc<Services>>,
     /// The inspection records, if there is a gateway.
     pub(crate) records: Option<Arc<records::Directory>>,
-    /// Ends the gateway.
+    /// Cancelled to stop the gateway.
     pub(crate) closing: CancellationToken,
-    /// The gateway and the stations, until they have closed.
+    /// The tasks of the gateway and the stations.
     pub(crate) gateway: JoinSet<Result<(), GatewayError>>,
-    /// What runs beside the calls; each task names what it needed when it ends, which it never should.
+    /// Background tasks, which should never finish. One that does returns the name of the component that stopped.
     pub(crate) background: JoinSet<&'static str>,
-    /// Dials that discovery asked for.
+    /// Discovery's dial tasks.
     pub(crate) dials: TaskTracker,
     pub(crate) data_dir: Arc<DataDirLock>,
-    /// In force now.
     pub(crate) settings: watch::Receiver<Arc<Config>>,
     pub(crate) systemd: Arc<SystemdNotifier>,
 }
 
 impl RunningMember {
-    /// Waits for the order to end, or for the end of something that should never end.
-    pub(crate) async fn run_until(&mut self, order: impl Future<Output = &'static str>) -> StopReason {
+    /// Waits for a shutdown request, or for a task to stop unexpectedly.
+    pub(crate) async fn run_until(&mut self, shutdown: impl Future<Output = &'static str>) -> StopReason {
         tokio::select! {
-            who = order => StopReason::Ordered(who),
+            trigger = shutdown => StopReason::Requested(trigger),
             Some(gateway) = self.gateway.join_next() => match gateway {
-                Ok(Ok(())) => StopReason::Broken("the gateway closed unexpectedly".to_owned()),
-                Ok(Err(error)) => StopReason::Broken(error.to_string()),
-                Err(error) => StopReason::Broken(error.to_string()),
+                Ok(Ok(())) => StopReason::Failed("the gateway closed unexpectedly".to_owned()),
+                Ok(Err(error)) => StopReason::Failed(error.to_string()),
+                Err(error) => StopReason::Failed(error.to_string()),
             },
-            Some(part) = self.background.join_next() => match part {
-                Ok(part) => StopReason::Broken(format!("{part} stopped with an internal error; see the log")),
-                Err(error) => StopReason::Broken(error.to_string()),
+            Some(component) = self.background.join_next() => match component {
+                Ok(component) => StopReason::Failed(format!("{component} stopped with an internal error; see the log")),
+                Err(error) => StopReason::Failed(error.to_string()),
             },
         }
     }

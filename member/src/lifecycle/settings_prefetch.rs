@@ -19,16 +19,15 @@ use crate::{
     lifecycle::bootstrap::{Bootstrap, IdentityOrigin},
 };
 
-/// Longest wait of a gateway that has just joined. The member that let it in answered a moment ago.
+/// Timeout for a gateway that has just joined. The CA host responded a moment ago, so a response is likely.
 const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait at any other start. After a power cut nobody may answer, and the line is waiting.
+/// Timeout at any other start. After a power cut all peers may be down, and the production line is waiting.
 const RETURNING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest wait for the connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Most members that are asked at once.
+/// Maximum number of members that are queried concurrently.
 const PEERS_MAX: usize = 8;
 
 /// The result of [`prefetch`].
@@ -40,10 +39,10 @@ pub(crate) struct Prefetched {
     pub(crate) settings: Settings,
 }
 
-/// Opens the store, and asks other members for their revisions if this is a gateway that would answer without a key.
+/// Opens the store. A gateway that would otherwise accept requests without a key also fetches its peers' revisions.
 ///
 /// # Errors
-/// Keys have to be required, and that cannot be stored.
+/// Keys must be required, but that requirement cannot be stored.
 pub(crate) async fn prefetch(
     settings: &Settings,
     roles: Roles,
@@ -65,8 +64,8 @@ pub(crate) async fn prefetch(
     }
     let peers = bootstrap.seeds.iter().chain(store.peers()).chain(&config.member.seeds);
     let peers: Vec<_> = peers.copied().take(PEERS_MAX).collect();
-    let within = if is_joining { JOINING_TIMEOUT } else { RETURNING_TIMEOUT };
-    let fetched = ask_any(&credentials, &peers, within).await;
+    let limit = if is_joining { JOINING_TIMEOUT } else { RETURNING_TIMEOUT };
+    let fetched = fetch_from_any(&credentials, &peers, limit).await;
     let is_synced = fetched.is_some();
     fetched.into_iter().flatten().for_each(|revisions| store.receive(revisions));
     store.update_guard(is_synced).or_fail(
@@ -87,10 +86,10 @@ pub(crate) async fn prefetch(
     Ok(Prefetched { store, credentials, settings })
 }
 
-/// The revisions of each member that was asked.
+/// The revisions of each queried member.
 type Fetched = Vec<Vec<SettingsRevision>>;
 
-async fn ask_any(credentials: &Credentials, peers: &[SocketAddr], within: Duration) -> Option<Fetched> {
+async fn fetch_from_any(credentials: &Credentials, peers: &[SocketAddr], limit: Duration) -> Option<Fetched> {
     if peers.is_empty() {
         return None;
     }
@@ -99,22 +98,22 @@ async fn ask_any(credentials: &Credentials, peers: &[SocketAddr], within: Durati
     let mesh = Mesh::bind(MeshConfig::dialling(), credentials.clone(), guest.clone(), guest).ok()?;
     let first = async {
         let mut attempts: FuturesUnordered<_> =
-            peers.iter().map(|peer| ask(&mesh, *peer, identity.node())).collect();
+            peers.iter().map(|peer| fetch_from(&mesh, *peer, identity.node())).collect();
         loop {
             if let Some(fetched) = attempts.next().await? {
                 return Some(fetched);
             }
         }
     };
-    let fetched = timeout(within, first).await.ok().flatten();
+    let fetched = timeout(limit, first).await.ok().flatten();
     let _closed = timeout(CLOSE_TIMEOUT, mesh.shutdown()).await;
     fetched
 }
 
-async fn ask(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
-    let met = mesh.greet(address, None).await.ok()?;
-    let peer = Destination { node: met.identity.node, address };
-    match met.greeting.member?.settings {
+async fn fetch_from(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
+    let handshake = mesh.greet(address, None).await.ok()?;
+    let peer = Destination { node: handshake.identity.node, address };
+    match handshake.greeting.member?.settings {
         Some(state) if state.joining => None,
         Some(_) => Some(vec![fetch(mesh, peer).await?]),
         // A member of an earlier release has no revisions, but knows the members that may.
@@ -127,7 +126,7 @@ async fn ask(mesh: &Mesh, address: SocketAddr, own: NodeId) -> Option<Fetched> {
             let fetches = others
                 .take(PEERS_MAX)
                 .map(|row| fetch(mesh, Destination { node: row.node, address: row.address }));
-            // One that does not answer may be the only one with revisions.
+            // All must respond, because any one may be the only member with revisions.
             join_all(fetches).await.into_iter().collect()
         }
     }

@@ -1,5 +1,4 @@
-//! The orders to end: the first asks for an orderly end, the second for an end at once. And the order to read the
-//! settings again.
+//! Shutdown and reload signals. The first shutdown signal drains the member, and the second stops it immediately.
 
 use std::{
     io::{IsTerminal as _, Read as _},
@@ -17,25 +16,24 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Orders from a person, a supervisor or the process that started this one.
+/// Signals from an operator, a supervisor or the parent process.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
     orphaned: CancellationToken,
-    /// Given by `member.drain`, and by every other order here, so that no restart takes the place of an end.
+    /// Raised by `member.drain`, and by every other shutdown signal, so that a shutdown overrides a pending restart.
     drain: DrainSignal,
-    /// Whether the first order was that one. A supervisor's signal then is the first one that this process gets, and
-    /// means what a first one always does.
+    /// Whether an RPC began the shutdown. The next process signal then still counts as the first, and does not force an
+    /// exit.
     by_call: bool,
-    /// Whether it was started on a terminal. When that goes, SIGHUP tells of it.
+    /// Whether the process started on a terminal, in which case SIGHUP may mean that the terminal closed.
     on_terminal: bool,
-    /// Counts the orders to read the settings again.
     reloads: ReloadSignal,
 }
 
 impl Signals {
-    /// Begins to listen for SIGINT, SIGTERM and `drain`, and with `parent` for the end of stdin.
+    /// Starts listening for process signals and `drain`, and also for the end of stdin if `parent` is set.
     pub(crate) fn listen(
         parent: bool,
         drain: DrainSignal,
@@ -44,11 +42,11 @@ impl Signals {
         let listen = |kind| signal(kind).or_fail(FailureKind::Failed, "cannot listen for signals", "");
         let orphaned = CancellationToken::new();
         if parent {
-            let told = orphaned.clone();
-            // Ends with the process: a read of stdin cannot be called off.
+            let token = orphaned.clone();
+            // The thread lives until the process exits, because a read from stdin cannot be cancelled.
             let watch = move || {
                 drop(std::io::stdin().lock().read_to_end(&mut Vec::new()));
-                told.cancel();
+                token.cancel();
             };
             let started = thread::Builder::new().name("lineside-parent".to_owned()).spawn(watch);
             started.or_fail(FailureKind::Failed, "cannot watch stdin", "")?;
@@ -65,14 +63,14 @@ impl Signals {
         })
     }
 
-    /// Rings when the settings are to be read again. Only while somebody waits for [`Signals::first`].
+    /// Subscribes to reload requests. SIGHUP is forwarded only while [`Signals::first`] is being awaited.
     pub(crate) fn reloads(&self) -> watch::Receiver<u64> {
         self.reloads.subscribe()
     }
 
-    /// Waits for the order to end; says whose it was.
+    /// Waits for a shutdown request, and returns the name of its trigger.
     pub(crate) async fn first(&mut self) -> &'static str {
-        let who = loop {
+        let trigger = loop {
             tokio::select! {
                 _ = self.interrupt.recv() => break "SIGINT",
                 _ = self.terminate.recv() => break "SIGTERM",
@@ -82,7 +80,7 @@ impl Signals {
                     return "member.drain";
                 }
                 _ = self.hangup.recv() => {
-                    // A terminal that was closed is none any more.
+                    // Once the terminal has closed, stdin is no longer a terminal.
                     if self.on_terminal && !std::io::stdin().is_terminal() {
                         break "the end of its terminal";
                     }
@@ -91,17 +89,17 @@ impl Signals {
             }
         };
         self.drain.send();
-        who
+        trigger
     }
 
-    /// Waits for the order to end at once: the second signal, or one after the end of stdin.
+    /// Waits for a forced shutdown: the second signal, or the first after stdin has closed.
     pub(crate) async fn second(&mut self) -> &'static str {
         if std::mem::take(&mut self.by_call) {
-            let who = self.signal().await;
-            // Of a restart with new settings, it makes an end.
+            let trigger = self.signal().await;
+            // Turns a restart for new settings into a shutdown.
             self.drain.send();
             tracing::info!(
-                order = who,
+                order = trigger,
                 "already draining by member.drain; another signal stops it immediately"
             );
         }

@@ -1,4 +1,4 @@
-//! Starts a member: everything that can be wrong is found before the first peer hears of it.
+//! Starts a member. All checks run before it is announced to any peer.
 
 use std::sync::Arc;
 
@@ -64,8 +64,8 @@ use crate::{
     config::{Config, Settings},
 };
 
-/// Starts a member. Must run on the network's runtime. May wait for another member, to join. `reloads` rings when the
-/// settings are to be read again.
+/// Starts a member, which may wait for a CA host in order to join. Must run on the network runtime. `reloads` signals
+/// each reload request.
 pub(crate) async fn start(
     settings: &Settings,
     roles: Roles,
@@ -88,23 +88,23 @@ pub(crate) async fn start(
     }
     let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
     if let Some(original) = original {
-        running.spare_original(original);
+        running.protect_original(original);
     }
     started.log(config, was_used);
     if let Some(greet) = &options.on_started {
         let greeting = greet(started);
         running.background.spawn(async move {
             greeting.await;
-            // A greeting ends; what runs in the background of a member does not.
+            // A background task that returns would stop the member.
             std::future::pending().await
         });
     }
     Ok(running)
 }
 
-/// What this member has of the cluster's models. Without it, it serves what lies in its own repository.
+/// Opens the model catalogue. Without one, the member serves only its own repository.
 fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
-    // What is loaded on demand makes room for itself.
+    // On-demand loading evicts models as needed, so placement needs no memory limit.
     let memory = if config.node.on_demand { 0 } else { node_setup::usable_memory() };
     match Catalog::open(config, identity.node(), memory) {
         Ok(catalog) => Some(catalog),
@@ -115,9 +115,9 @@ fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
     }
 }
 
-/// Makes the parts of a member, each after those that it needs, and takes part in the cluster.
+/// Builds the member's components in dependency order, and joins the cluster.
 ///
-/// Not async: what comes in on a socket is looked at when this has returned, so no peer is served half-made.
+/// Deliberately not async: sockets are polled only after this returns, so a half-built member serves no peer.
 fn assemble(
     Prefetched { store, credentials, settings }: Prefetched,
     roles: Roles,
@@ -128,7 +128,7 @@ fn assemble(
     bootstrap: Bootstrap,
 ) -> Result<(RunningMember, Started), MemberError> {
     let config = &settings.config;
-    // Before anything is written that a first start leaves behind.
+    // Must run before the first start writes its state files.
     let shares = roles.node && models::shares(config);
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
@@ -136,7 +136,7 @@ fn assemble(
     let seeds = [config.member.seeds.as_slice(), &seeds].concat();
     let opened = discovery_setup::open(config, &identity, seeds.clone())?;
     let state = initial_state(config, roles, &identity, ca.is_open(), opened.epoch());
-    let base = Base {
+    let startup = StartContext {
         config,
         roles,
         options,
@@ -149,31 +149,31 @@ fn assemble(
         credentials,
         ca,
     };
-    let Models { node, distribution, check } = base.open_models(library, shares)?;
+    let Models { node, distribution, check } = startup.open_models(library, shares)?;
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
     let pushed = SettingsRpc::new(store, options.reload.clone(), options.drain.clone());
     let service = Arc::new(MemberService::new(
-        Arc::clone(&base.local),
+        Arc::clone(&startup.local),
         node.as_ref().map(Node::service),
-        base.credentials.clone(),
-        base.ca.clone(),
+        startup.credentials.clone(),
+        startup.ca.clone(),
         operators,
         pushed.clone(),
         distribution.as_ref().map(|(_, (server, _))| Arc::clone(server)),
     ));
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let mut own = OwnAddresses::open(&data_dir::state_directory(config));
-    let sockets = base.bind(&service, own.book())?;
+    let sockets = startup.bind(&service, own.book())?;
     if let Some(gateway) = &sockets.gateway {
         gateway.services.shared.access_log.set(settings.access_log_sink());
         gateway.services.shared.audit_log.get_or_init(|| pushed.audit_log().clone());
     }
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
     let bound = address::Sockets::of(config, sockets.mesh.local_addr(), http);
-    let reachable = own.begin(&base.local, bound, &seeds);
+    let reachable = own.begin(&startup.local, bound, &seeds);
     let addresses = AddressFile::new(config, identity.node(), bound, grpc, reachable);
-    let mut running = base.join(opened, sockets, service, node, data_dir)?;
-    // Commands on this machine find it.
+    let mut running = startup.join(opened, sockets, service, node, data_dir)?;
+    // Lets local commands find the member.
     running.data_dir.publish(&addresses).or_fail(
         FailureKind::Failed,
         format!("cannot write to {}", config.data_dir().display()),
@@ -181,19 +181,19 @@ fn assemble(
     )?;
 
     if let Some(check) = check {
-        running.background.spawn(follow_trust(check, base.credentials.clone()));
+        running.background.spawn(follow_trust(check, startup.credentials.clone()));
     }
     let sharing = SharingProblem::default();
     if let Some((catalog, pieces)) = distribution {
         running.share_models(catalog, pieces, Arc::clone(&sharing));
     }
-    running.copy_jobs();
+    running.replicate_jobs();
     running.share_budgets();
     running.run_stations();
     running.report(sharing);
     running.follow_addresses(own, bound, addresses.clone());
-    let reloader = base.into_reloader(&running, settings.clone());
-    running.take_orders(config, orders, reloader, reloads);
+    let reloader = startup.into_reloader(&running, settings.clone());
+    running.handle_commands(config, orders, reloader, reloads);
     running.follow_settings(pushed);
     running.schedule_backups(options.config_source.clone());
     let started = Started {
@@ -208,8 +208,8 @@ fn assemble(
     Ok((running, started))
 }
 
-/// Who this member is, and what every step of its start needs.
-struct Base<'a> {
+/// The identity and other context that all startup steps share.
+struct StartContext<'a> {
     config: &'a Config,
     roles: Roles,
     options: &'a RunOptions,
@@ -223,11 +223,11 @@ struct Base<'a> {
     settings: watch::Sender<Arc<Config>>,
 }
 
-/// The part of a member that runs and distributes models.
+/// The components that run and distribute models.
 struct Models {
     node: Option<Node>,
     distribution: Option<(Catalog, PieceService)>,
-    /// Rejects unsigned models, where the settings ask for that.
+    /// Rejects unsigned models, if `node.signed_only` is set.
     check: Option<LoadCheck>,
 }
 
@@ -239,8 +239,8 @@ struct Sockets {
     gateway: Option<BoundGateway>,
 }
 
-impl Base<'_> {
-    /// Starts the node, with the replicas that it had before.
+impl StartContext<'_> {
+    /// Starts the node with the replicas from the previous run.
     fn open_models(&self, library: Option<RuntimeLibrary>, shares: bool) -> Result<Models, MemberError> {
         let Self { config, identity, .. } = *self;
         let catalog = shares.then(|| open_catalog(config, identity)).flatten();
@@ -254,7 +254,6 @@ impl Base<'_> {
         Ok(Models { distribution: catalog.zip(node.clone()).map(serve), node, check })
     }
 
-    /// Opens the sockets.
     fn bind(&self, service: &Arc<MemberService>, addresses: &AddressBook) -> Result<Sockets, MemberError> {
         let Self { config, roles, identity, .. } = *self;
         let presence =
@@ -278,7 +277,7 @@ impl Base<'_> {
         Ok(Sockets { mesh, gateway })
     }
 
-    /// Joins the cluster and serves the gateway. Others hear of this member from here on.
+    /// Joins the cluster and starts the gateway. From here on, peers can see this member.
     fn join(
         &self,
         opened: Opened,
@@ -287,12 +286,12 @@ impl Base<'_> {
         node: Option<Node>,
         data_dir: DataDirLock,
     ) -> Result<RunningMember, MemberError> {
-        let looks = opened.looks_for_others();
+        let expects_peers = opened.looks_for_others();
         let refusals = Refusals::default();
         let (discovery, dials) = discovery_setup::start(opened, &self.local, &mesh, &refusals)?;
         let view = Arc::clone(&discovery.view().borrow());
         let balancer = gateway.as_ref().map(|gateway| Arc::clone(&gateway.balancer));
-        let context = ClusterContext::new(&self.skews, &self.credentials, &discovery, &mesh, looks);
+        let context = ClusterContext::new(&self.skews, &self.credentials, &discovery, &mesh, expects_peers);
         let cluster_state = ClusterState::new(view, balancer, context);
         drop(service.cluster_state.set(Arc::clone(&cluster_state)));
         let mut running = RunningMember {
@@ -331,7 +330,7 @@ impl Base<'_> {
             ca: Some(self.ca.clone()),
             settings: self.settings.subscribe(),
         };
-        // First, because the manager tells the gateway whose keys are valid.
+        // Comes first, because the manager gives the gateway the valid API keys.
         running.background.spawn(HttpsCertificateManager::new(parts, gateway.web.take()).run());
         let parts = GatewayRpcParts {
             cluster_state: Arc::clone(&running.cluster_state),

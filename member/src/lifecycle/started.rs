@@ -1,4 +1,4 @@
-//! A member that takes part: told in the log, and to whoever greets the person at the terminal.
+//! The startup summary, for the log and the startup callback.
 
 use lineside_certs::{Token, WholeApiKey};
 use lineside_member_control::cluster::address::AddressFile;
@@ -8,29 +8,29 @@ use lineside_wire::{ClusterId, MemberState};
 use super::bootstrap::IdentityOrigin;
 use crate::config::{Config, Tls};
 
-/// A member that has just begun to take part.
+/// A member that has just started.
 pub struct Started {
-    /// Its cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// How it came to be a member.
+    /// How the member obtained its identity.
     pub origin: IdentityOrigin,
-    /// For a second machine, when a cluster was made.
+    /// A join token for a second machine, if the cluster was just created.
     pub token: Option<Token>,
-    /// What it says of itself.
+    /// The member's announced state.
     pub state: MemberState,
-    /// Where it is reached.
+    /// The member's addresses.
     pub addresses: AddressFile,
-    /// Its models, where it runs some.
+    /// The node, if the member runs models.
     pub node: Option<Node>,
-    /// The login for a browser on this machine, where it has a gateway.
+    /// A login for a local browser, if the member has a gateway.
     pub login: Option<WholeApiKey>,
 }
 
 impl Started {
-    /// Says in the log that the member is up. `was_used`: a member has run with this data directory before.
+    /// Logs that the member is up. `was_used` is whether a member has run in this data directory before.
     pub(crate) fn log(&self, config: &Config, was_used: bool) {
         let Self { state, addresses, .. } = self;
-        let made = self.origin == IdentityOrigin::Created;
+        let created = self.origin == IdentityOrigin::Created;
         tracing::info!(
             node = %state.node,
             name = state.name,
@@ -41,10 +41,10 @@ impl Started {
             https = addresses.http.filter(|_| config.gateway.tls != Tls::Off).map(tracing::field::display),
             grpc = addresses.grpc.or(addresses.http).map(tracing::field::display),
             version = state.software,
-            made_cluster = made,
+            made_cluster = created,
             "up"
         );
-        if made && was_used {
+        if created && was_used {
             tracing::warn!(
                 "this data directory was used before but had no identity, so a new cluster was created: to rejoin the old \
                  one, stop this member, move the directory away and run a join command from `lineside token create`"

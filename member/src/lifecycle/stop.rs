@@ -1,4 +1,4 @@
-//! Ends a member: no new work, what runs is finished, the cluster hears a goodbye, sockets close.
+//! Stops a member: rejects new work, drains running calls, leaves the cluster, and closes the sockets.
 
 use std::{
     sync::{Arc, Weak},
@@ -14,78 +14,78 @@ use tokio::time::{sleep, timeout};
 
 use super::{running_member::RunningMember, signals::Signals};
 
-/// Beyond the time for what runs: notice, goodbye by gossip and mDNS, the end of connections. Told to a supervisor, which
-/// would kill what takes longer.
-const GOODBYE_WITHIN: Duration = Duration::from_secs(10);
+/// Time allowed beyond the drain, to announce the departure by gossip and mDNS and to close connections. Reported to
+/// the supervisor, which kills a process that takes longer.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between "I am leaving" and the last look at what runs: calls that were on their way have arrived by then.
-const UNDER_WAY: Duration = Duration::from_millis(300);
+/// Delay between announcing the drain and waiting for running calls, so that calls in transit can arrive.
+const IN_TRANSIT_GRACE: Duration = Duration::from_millis(300);
 
-/// For the server that keeps copies of jobs, to hand over its lead: otherwise the others need seconds to elect another one.
-/// It is killed with the process.
-const SERVER_WITHIN: Duration = Duration::from_secs(3);
+/// Timeout for the job replication server to hand over leadership, which saves the others an election of several
+/// seconds. The server is killed with the process.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// For the last write of the budgets: one small file.
-const BUDGETS_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for the final write of the budgets, a single small file.
+const BUDGETS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For the records that wait to be written, with their images.
-const RECORDS_WITHIN: Duration = Duration::from_secs(3);
+/// Timeout for flushing queued records and their images.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How a member ended.
+/// How a member stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
-    /// What ran was finished.
+    /// The member drained its running calls.
     Graceful,
-    /// A second order ended it at once: calls that ran here are lost.
+    /// A second signal stopped the member immediately, and its running calls were lost.
     Forced,
-    /// What ran was finished, and the process is to start again.
+    /// The member drained its running calls, and the process should restart.
     Restart,
 }
 
-/// Why a member ends.
 pub(crate) enum StopReason {
-    /// It was told to, by this.
-    Ordered(&'static str),
-    /// A part of it that should never end did.
-    Broken(String),
+    /// A shutdown was requested by the named trigger.
+    Requested(&'static str),
+    /// A component stopped unexpectedly.
+    Failed(String),
 }
 
-/// Ends the member in order; a second order ends it at once. `order` says whether it starts again, until it has left.
+/// Stops the member gracefully, or immediately on a second signal. `drain` decides whether it restarts, which can
+/// change until it has left.
 pub(crate) async fn stop(
     running: RunningMember,
-    why: StopReason,
+    cause: StopReason,
     mut signals: Signals,
-    order: &DrainSignal,
+    drain: &DrainSignal,
 ) -> Result<Shutdown, MemberError> {
-    match &why {
-        StopReason::Ordered(who) => {
-            tracing::info!(order = who, "draining: running requests finish, new ones are rejected");
+    match &cause {
+        StopReason::Requested(trigger) => {
+            tracing::info!(order = trigger, "draining: running requests finish, new ones are rejected");
         }
-        StopReason::Broken(reason) => {
+        StopReason::Failed(reason) => {
             tracing::error!(reason, "this member cannot continue");
-            order.send();
+            drain.send();
         }
     }
     let systemd = Arc::clone(&running.systemd);
-    let within = running.settings.borrow().member.drain_within + HANDOVER_TIMEOUT + GOODBYE_WITHIN;
-    // Only of an end for good, which a restart can still become: a service that says so is ended by systemd.
-    let tell_end = async {
-        order.ended().await;
+    let within = running.settings.borrow().member.drain_within + HANDOVER_TIMEOUT + LEAVE_TIMEOUT;
+    // systemd stops a service that reports `STOPPING`, so report only a final shutdown. A restart can still become one.
+    let notify_stopping = async {
+        drain.ended().await;
         systemd.stopping(within);
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = leave(running) => {}
-        () = tell_end => {}
-        who = signals.second() => {
-            tracing::warn!(order = who, "stopped at once: calls that ran here are lost, and retried elsewhere");
+        () = notify_stopping => {}
+        trigger = signals.second() => {
+            tracing::warn!(order = trigger, "stopped at once: calls that ran here are lost, and retried elsewhere");
             return Ok(Shutdown::Forced);
         }
     }
-    match why {
-        StopReason::Ordered(_) if order.is_restart() => Ok(Shutdown::Restart),
-        StopReason::Ordered(_) => Ok(Shutdown::Graceful),
-        StopReason::Broken(reason) => Err(MemberError::new(
+    match cause {
+        StopReason::Requested(_) if drain.is_restart() => Ok(Shutdown::Restart),
+        StopReason::Requested(_) => Ok(Shutdown::Graceful),
+        StopReason::Failed(reason) => Err(MemberError::new(
             FailureKind::Failed,
             "this member cannot continue",
             reason,
@@ -94,10 +94,11 @@ pub(crate) async fn stop(
     }
 }
 
-/// A gateway finishes first: until then its own node works for it, while gossip already sends other gateways elsewhere.
+/// Drains the member and leaves the cluster. The gateway drains first: the local node keeps serving it, while gossip
+/// already diverts other gateways.
 async fn leave(mut running: RunningMember) {
     let within = running.settings.borrow().member.drain_within;
-    // First, while the parts until the switch still find this member's node.
+    // Comes first, so that parts that arrive before the switchover can still use the local node.
     if let Some(stations) = running.service.stations.get().and_then(Weak::upgrade) {
         stations.hand_over().await;
     }
@@ -111,7 +112,7 @@ async fn leave(mut running: RunningMember) {
     }
     running.closing.cancel();
     running.mesh.set_enrolment(None);
-    sleep(UNDER_WAY).await;
+    sleep(IN_TRANSIT_GRACE).await;
     running.service.calls.close();
     let finished = async {
         while running.gateway.join_next().await.is_some() {}
@@ -124,16 +125,16 @@ async fn leave(mut running: RunningMember) {
         tracing::warn!(?within, "not all running requests finished before the timeout");
     }
     if let Some(records) = &running.records
-        && timeout(RECORDS_WITHIN, records.recorder.close()).await.is_err()
+        && timeout(RECORDS_TIMEOUT, records.recorder.close()).await.is_err()
     {
         tracing::warn!("the last inspection records were not written in time");
     }
-    let closed = timeout(SERVER_WITHIN, running.service.engine.close()).await;
+    let closed = timeout(SERVER_TIMEOUT, running.service.engine.close()).await;
     if closed.is_err() {
         tracing::debug!("the job replication server did not stop in time");
     }
     if let Some(budgets) = running.service.budgets.get()
-        && timeout(BUDGETS_WITHIN, budgets.close()).await.is_err()
+        && timeout(BUDGETS_TIMEOUT, budgets.close()).await.is_err()
     {
         tracing::warn!("the budgets were not saved in time: what was written ahead counts as used");
     }

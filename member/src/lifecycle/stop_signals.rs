@@ -1,22 +1,22 @@
-//! The signals that end a command which has something to clean up.
+//! Termination signals for commands that must clean up before they exit.
 
 use std::{fs, io};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGINT, SIGTERM, and SIGHUP of a terminal that was closed. Once it listens, they no longer end the process.
+/// Listens for SIGINT, SIGTERM and SIGHUP (a closed terminal), which then no longer terminate the process.
 pub struct Stop {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` where `nohup` has said that it means nothing.
+    /// `None` if SIGHUP is ignored, as under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl Stop {
-    /// Takes the signals over.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// The system does not give them.
+    /// A handler cannot be registered.
     pub fn listen() -> io::Result<Self> {
         let ignored = ignores_hangup(&fs::read_to_string("/proc/self/status").unwrap_or_default());
         Ok(Self {
@@ -26,7 +26,7 @@ impl Stop {
         })
     }
 
-    /// Waits for the next one.
+    /// Waits for the next signal.
     pub async fn asked(&mut self) {
         let hangup = async {
             match &mut self.hangup {
@@ -42,7 +42,7 @@ impl Stop {
     }
 }
 
-/// Whether a process passes SIGHUP over, as its status in /proc tells: bit 0 is the first signal.
+/// Whether a process ignores SIGHUP, according to its `/proc` status. Bit 0 of the mask is signal 1.
 fn ignores_hangup(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)

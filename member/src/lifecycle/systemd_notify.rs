@@ -1,6 +1,6 @@
 //! Notifies systemd of this member's state: `Type=notify` and the watchdog (`sd_notify(3)`).
 //!
-//! Datagrams to the socket that `NOTIFY_SOCKET` names, and nothing where there is none.
+//! Notifications are datagrams to `NOTIFY_SOCKET`. If that is unset, nothing is sent.
 
 use std::{
     ffi::OsStr,
@@ -18,16 +18,16 @@ use std::{
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Longest line about how things are: what `systemctl status` shows in one.
+/// Maximum length of the status, so that `systemctl status` shows it on one line.
 const STATUS_CHARS_MAX: usize = 200;
 
 /// The socket of the supervisor that started this process, if there is one.
 #[derive(Debug, Default)]
 pub struct SystemdNotifier {
     to: Option<(UnixDatagram, SocketAddr)>,
-    /// It wants a keep-alive within this time.
+    /// The watchdog timeout, if enabled.
     watchdog: Option<Duration>,
-    /// Whether it was told that the member is ready: before that, a reload of the settings must not say so.
+    /// Whether `READY=1` was sent. Until then, a reload must not send it.
     is_ready: AtomicBool,
 }
 
@@ -35,7 +35,7 @@ pub struct SystemdNotifier {
 struct NotifyEnvironment<'a> {
     socket: Option<&'a OsStr>,
     watchdog_us: Option<&'a OsStr>,
-    /// The process that is to send keep-alives; without it, whichever reads this.
+    /// The process that must send keep-alives. If unset, any process does.
     watchdog_pid: Option<&'a OsStr>,
 }
 
@@ -70,8 +70,8 @@ impl SystemdNotifier {
             }
         };
         let from = UnixDatagram::unbound()?;
-        // The network's thread sends: a supervisor that does not read must not stop it. What is lost is sent again by the
-        // watchdog. The crate `sd-notify` would wait, and cannot send to abstract names.
+        // A supervisor that stops reading must not block the network thread. The watchdog resends lost messages. The
+        // `sd-notify` crate would block, and does not support abstract sockets.
         from.set_nonblocking(true)?;
         let number = |text: Option<&OsStr>| text.and_then(OsStr::to_str)?.parse::<u64>().ok();
         let is_ours =
@@ -82,64 +82,64 @@ impl SystemdNotifier {
     }
 
     #[cfg(test)]
-    const fn listens(&self) -> bool {
+    const fn is_enabled(&self) -> bool {
         self.to.is_some()
     }
 
-    /// The time within which a keep-alive is wanted.
+    /// Returns the watchdog timeout, if enabled.
     pub(crate) const fn watchdog(&self) -> Option<Duration> {
         self.watchdog
     }
 
-    /// The member takes part, and its models are loaded or have their reasons. False when it could not be told.
+    /// Reports that the member is up, and that each model has loaded or failed. Returns false if sending fails.
     pub(crate) fn ready(&self) -> bool {
-        let told = self.tell("READY=1");
-        self.is_ready.fetch_or(told, Ordering::Relaxed);
-        told
+        let sent = self.send("READY=1");
+        self.is_ready.fetch_or(sent, Ordering::Relaxed);
+        sent
     }
 
-    /// The settings were read again, or cannot be used.
+    /// Reports that a reload has finished, successfully or not.
     pub(crate) fn reloaded(&self) {
         if self.is_ready.load(Ordering::Relaxed) {
             self.ready();
         }
     }
 
-    /// The settings are being read again, until [`Self::reloaded`]. The time tells systemd which order is meant.
+    /// Reports a reload in progress, until [`Self::reloaded`]. The timestamp lets systemd match it to its request.
     pub(crate) fn reloading(&self) {
         if !self.is_ready.load(Ordering::Relaxed) {
             return;
         }
         let now = clock_gettime(ClockId::Monotonic);
         let us = now.tv_sec.saturating_mul(1_000_000).saturating_add(now.tv_nsec / 1_000);
-        self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={us}"));
+        self.send(&format!("RELOADING=1\nMONOTONIC_USEC={us}"));
     }
 
-    /// The member leaves, which takes so long at most.
-    pub(crate) fn stopping(&self, within: Duration) {
-        let extend = within.as_micros();
-        self.tell(&format!(
+    /// Reports a shutdown that takes at most `timeout`.
+    pub(crate) fn stopping(&self, timeout: Duration) {
+        let extend = timeout.as_micros();
+        self.send(&format!(
             "STOPPING=1\nSTATUS=Draining: running requests finish\nEXTEND_TIMEOUT_USEC={extend}"
         ));
     }
 
-    /// It still starts, and will say so again within this time.
-    pub(crate) fn starting(&self, again_within: Duration) {
-        self.tell(&format!("EXTEND_TIMEOUT_USEC={}", again_within.as_micros()));
+    /// Extends the startup timeout by `extension`.
+    pub(crate) fn starting(&self, extension: Duration) {
+        self.send(&format!("EXTEND_TIMEOUT_USEC={}", extension.as_micros()));
     }
 
     /// Sends a keep-alive to the watchdog.
     pub(crate) fn alive(&self) {
-        self.tell("WATCHDOG=1");
+        self.send("WATCHDOG=1");
     }
 
-    /// How things are, for a person.
+    /// Sets the human-readable status line.
     pub(crate) fn status(&self, text: &str) {
         let line: String = text.chars().filter(|c| !c.is_control()).take(STATUS_CHARS_MAX).collect();
-        self.tell(&format!("STATUS={line}"));
+        self.send(&format!("STATUS={line}"));
     }
 
-    fn tell(&self, lines: &str) -> bool {
+    fn send(&self, lines: &str) -> bool {
         let Some((from, to)) = &self.to else { return true };
         match from.send_to_addr(lines.as_bytes(), to) {
             Ok(_) => true,
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    fn heard(socket: &UnixDatagram) -> String {
+    fn receive(socket: &UnixDatagram) -> String {
         let mut bytes = [0; 512];
         let length = socket.recv(&mut bytes).expect("it was sent");
         String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -185,20 +185,20 @@ mod tests {
             let systemd = SystemdNotifier::of(&environment(&at, None, None), 7).expect("an address");
             systemd.reloading();
             systemd.reloaded();
-            assert!(systemd.listens() && systemd.ready(), "and this is the first that is heard");
-            assert_eq!(heard(socket), "READY=1");
+            assert!(systemd.is_enabled() && systemd.ready(), "and this is the first that is heard");
+            assert_eq!(receive(socket), "READY=1");
             systemd.reloading();
-            let reloading = heard(socket);
+            let reloading = receive(socket);
             let time = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect("with its time");
             assert!(time.parse::<u64>().is_ok_and(|us| us > 0));
             systemd.reloaded();
-            assert_eq!(heard(socket), "READY=1");
+            assert_eq!(receive(socket), "READY=1");
             systemd.status("two\nlines");
-            assert_eq!(heard(socket), "STATUS=twolines");
+            assert_eq!(receive(socket), "STATUS=twolines");
             systemd.stopping(Duration::from_secs(40));
-            assert!(heard(socket).contains("STOPPING=1\n"));
+            assert!(receive(socket).contains("STOPPING=1\n"));
             systemd.alive();
-            assert_eq!(heard(socket), "WATCHDOG=1");
+            assert_eq!(receive(socket), "WATCHDOG=1");
         }
     }
 
@@ -207,8 +207,8 @@ mod tests {
         let none =
             NotifyEnvironment { socket: None, watchdog_us: Some(OsStr::new("3000000")), watchdog_pid: None };
         let systemd = SystemdNotifier::of(&none, 7).expect("nothing wrong");
-        assert!(!systemd.listens() && systemd.ready() && systemd.watchdog().is_none());
-        assert!(!SystemdNotifier::of(&environment("", None, None), 7).expect("nothing wrong").listens());
+        assert!(!systemd.is_enabled() && systemd.ready() && systemd.watchdog().is_none());
+        assert!(!SystemdNotifier::of(&environment("", None, None), 7).expect("nothing wrong").is_enabled());
         assert!(SystemdNotifier::of(&environment("vsock:2:9", None, None), 7).is_err());
         let gone = SystemdNotifier::of(&environment("/no/such/socket", None, None), 7).expect("an address");
         assert!(!gone.ready(), "and is told again");
@@ -216,12 +216,12 @@ mod tests {
 
     #[test]
     fn keep_alives_are_sent_by_the_process_that_is_meant() {
-        let within =
+        let timeout =
             |us, pid| SystemdNotifier::of(&environment("/x", us, pid), 7).expect("an address").watchdog();
-        assert_eq!(within(Some("10000000"), None), Some(Duration::from_secs(10)));
-        assert_eq!(within(Some("10000000"), Some("7")), Some(Duration::from_secs(10)));
+        assert_eq!(timeout(Some("10000000"), None), Some(Duration::from_secs(10)));
+        assert_eq!(timeout(Some("10000000"), Some("7")), Some(Duration::from_secs(10)));
         for (us, pid) in [(Some("10000000"), Some("8")), (Some("0"), None), (Some("x"), None), (None, None)] {
-            assert_eq!(within(us, pid), None, "{us:?} {pid:?}");
+            assert_eq!(timeout(us, pid), None, "{us:?} {pid:?}");
         }
     }
 }

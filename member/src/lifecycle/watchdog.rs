@@ -1,8 +1,8 @@
-//! The watchdog: looks whether this member is alive, and tells systemd.
+//! Checks this member's liveness, and reports it to systemd.
 //!
-//! Runs on the network's thread, so that a keep-alive proves that this thread takes turns; that the gossip thread does
-//! is read from what it last did. A member that stands still in either is no member. When gossip hangs, this ends the
-//! member in order, calls and all; when the network's thread hangs, only systemd's watchdog can.
+//! The watchdog runs on the network thread, so a keep-alive proves that this thread makes progress. The gossip thread
+//! is judged by its last iteration. A member needs both. If gossip hangs, the watchdog shuts the member down
+//! gracefully. If the network thread hangs, only systemd can stop the process.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,23 +12,22 @@ use tokio::time::sleep;
 
 use super::{panic_hook, systemd_notify::SystemdNotifier};
 
-/// How often it looks where nobody wants keep-alives.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// The check interval, unless the systemd watchdog needs a shorter one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// And at most: a watchdog of milliseconds is somebody's mistake.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
+/// Lower bound of the check interval. A watchdog timeout of milliseconds is a misconfiguration.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Keep-alives within the time in which one is wanted: three may come late, or be lost.
+/// Keep-alives per watchdog timeout, so that three may be late or lost.
 const KEEP_ALIVES: u32 = 4;
 
-/// The gossip thread takes a turn each second, whatever happens. After this the gateway is not ready; discovery itself
-/// decides whether it hangs, or was only not let run.
-const GOSSIP_QUIET_AFTER: Duration = Duration::from_secs(5);
+/// The gossip thread iterates at least once a second. After this long without an iteration, the gateway is not ready.
+/// Discovery decides whether the thread hangs, or was merely not scheduled.
+const GOSSIP_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much longer the supervisor is asked to wait for a member that still loads: several looks.
-const START_AGAIN_WITHIN: Duration = Duration::from_secs(30);
+/// Extension of the startup timeout while models are loading. Spans several checks.
+const START_EXTENSION: Duration = Duration::from_secs(30);
 
-/// What is looked at, and who is told.
 pub(crate) struct Watchdog {
     pub(crate) systemd: Arc<SystemdNotifier>,
     pub(crate) local: Arc<LocalMember>,
@@ -46,16 +45,16 @@ impl Watchdog {
     }
 
     async fn notify(&self) {
-        let every = every(self.systemd.watchdog());
+        let interval = interval(self.systemd.watchdog());
         let mut is_ready = false;
         let mut status = String::new();
         loop {
-            let gossips = self.discovery.last_turn() < GOSSIP_QUIET_AFTER;
+            let gossips = self.discovery.last_turn() < GOSSIP_STALL_TIMEOUT;
             self.local.set_gossips(gossips);
             if self.local.is_loaded() {
                 is_ready = is_ready || self.systemd.ready();
             } else {
-                self.systemd.starting(START_AGAIN_WITHIN);
+                self.systemd.starting(START_EXTENSION);
             }
             if gossips {
                 self.systemd.alive();
@@ -65,7 +64,7 @@ impl Watchdog {
                 self.systemd.status(&next);
                 status = next;
             }
-            sleep(every).await;
+            sleep(interval).await;
         }
     }
 
@@ -93,9 +92,10 @@ impl Watchdog {
     }
 }
 
-/// The time between two looks, by the watchdog's.
-fn every(watchdog: Option<Duration>) -> Duration {
-    watchdog.map_or(LOOK_EVERY, |within| (within / KEEP_ALIVES).clamp(LOOK_EVERY_MIN, LOOK_EVERY))
+/// Returns the check interval for a watchdog timeout.
+fn interval(watchdog: Option<Duration>) -> Duration {
+    watchdog
+        .map_or(CHECK_INTERVAL, |timeout| (timeout / KEEP_ALIVES).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL))
 }
 
 #[cfg(test)]
@@ -104,9 +104,9 @@ mod tests {
 
     #[test]
     fn keep_alives_come_well_within_the_time_that_is_set() {
-        assert_eq!(every(None), LOOK_EVERY);
-        assert_eq!(every(Some(Duration::from_secs(60))), LOOK_EVERY);
-        assert_eq!(every(Some(Duration::from_secs(2))), Duration::from_millis(500));
-        assert_eq!(every(Some(Duration::from_micros(1))), LOOK_EVERY_MIN);
+        assert_eq!(interval(None), CHECK_INTERVAL);
+        assert_eq!(interval(Some(Duration::from_secs(60))), CHECK_INTERVAL);
+        assert_eq!(interval(Some(Duration::from_secs(2))), Duration::from_millis(500));
+        assert_eq!(interval(Some(Duration::from_micros(1))), CHECK_INTERVAL_MIN);
     }
 }

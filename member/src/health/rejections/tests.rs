@@ -19,7 +19,7 @@ struct TestGateway {
 }
 
 impl TestGateway {
-    /// Version 1 has served a camera for a while.
+    /// Creates a gateway on which version 1 has been serving a camera for a while.
     fn new() -> Self {
         let counts = |route| RequestCounts { route, succeeded: 0, unsuccessful: 0, last_status: 400 };
         let mut gateway = Self {
@@ -36,13 +36,13 @@ impl TestGateway {
         gateway
     }
 
-    /// One node for each model.
+    /// Serves each model on a separate node.
     fn serve<const N: usize>(&mut self, models: [ModelInfo; N]) {
         let nodes = ["press", "weld"].into_iter().zip(models);
         self.survey = Survey::of(&nodes.map(|(name, model)| row(name, vec![model])).collect::<Vec<_>>());
     }
 
-    /// Lets seconds pass, with so many good and rejected images in each. Returns the severity at the end.
+    /// Advances time by `seconds`, with the given numbers of images per second. Returns the final severity.
     fn run(&mut self, seconds: u32, succeeded: u64, rejected: u64) -> Option<Severity> {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
