@@ -1,4 +1,4 @@
-//! Released functions, as views of their successors.
+//! Compatibility wrappers for released functions.
 
 use lineside_certs::{Authority, Credentials};
 use lineside_member_config::{Config, ConfigSource};
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::{authority::ca_key::LocalCa, pushed_settings::SettingsStore};
 
 impl SettingsStore {
-    /// [`Self::load`], with the defaults of the settings that [`Config`] lacks.
+    /// Calls [`Self::load`], with defaults for the settings that [`Config`] lacks.
     pub fn open(
         source: ConfigSource,
         started: &Config,

@@ -1,8 +1,8 @@
-//! An operator's commands about new work: `member.cordon`, `member.undrain`, `member.drain`.
+//! Operator commands that control new work: `member.cordon`, `member.undrain` and `member.drain`.
 //!
-//! A cordon keeps new work away, and nothing else: the member finishes what it has, takes part, and is listed. It lasts
-//! over restarts, because a machine that was taken out of work must not come back by itself in the middle of what somebody
-//! does to it. A drain is SIGTERM by another way: the process ends, and cannot be kept from it any more.
+//! A cordon only blocks new work: the member finishes its running calls, and stays in the cluster. It persists across
+//! restarts, so that a machine does not return to service in the middle of maintenance. A drain is equivalent to
+//! SIGTERM: the process exits, and that cannot be cancelled.
 
 use std::{
     fs,
@@ -20,22 +20,22 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cluster::local_member::LocalMember;
 
-/// Below the state directory: there while the member is cordoned. What is in it is for people; that it is there counts.
+/// A marker in the state directory, which exists while the member is cordoned. Its content is only informational.
 const CORDON_FILE: &str = "cordoned";
 
-/// Orders that wait: they come from people, one at a time.
-const ORDERS_MAX: usize = 8;
+/// Queue capacity. Small, because operators issue commands one at a time.
+const COMMANDS_MAX: usize = 8;
 
-/// The order to leave, as SIGTERM gives it. Clones are the same one; nobody takes it back, but a restart becomes an end
-/// where somebody orders that, too.
+/// A shutdown request, equivalent to SIGTERM and shared between clones. It cannot be withdrawn, but a shutdown
+/// overrides a restart.
 #[derive(Clone, Debug)]
 pub struct DrainSignal(watch::Sender<Option<AfterDrain>>);
 
-/// What follows when a member has left.
+/// What the process does after it has drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AfterDrain {
-    End,
-    Start,
+    Exit,
+    Restart,
 }
 
 impl Default for DrainSignal {
@@ -46,79 +46,81 @@ impl Default for DrainSignal {
 
 impl DrainSignal {
     pub fn send(&self) {
-        self.0.send_replace(Some(AfterDrain::End));
+        self.0.send_replace(Some(AfterDrain::Exit));
     }
 
-    /// The order to leave and to start again. Whoever ended the member before that has the last word.
+    /// Requests a drain followed by a restart, unless a shutdown was already requested.
     pub(crate) fn restart(&self) {
-        self.0.send_if_modified(|order| {
-            let is_new = order.is_none();
-            order.get_or_insert(AfterDrain::Start);
+        self.0.send_if_modified(|signal| {
+            let is_new = signal.is_none();
+            signal.get_or_insert(AfterDrain::Restart);
             is_new
         });
     }
 
-    /// Whether the member starts again when it has left.
+    /// Whether the member restarts after draining.
     pub fn is_restart(&self) -> bool {
-        *self.0.borrow() == Some(AfterDrain::Start)
+        *self.0.borrow() == Some(AfterDrain::Restart)
     }
 
-    /// Waits for the order to end for good. Cancel-safe.
+    /// Waits for a request to shut down without a restart. Cancel-safe.
     pub async fn ended(&self) {
-        drop(self.0.subscribe().wait_for(|order| *order == Some(AfterDrain::End)).await);
+        drop(self.0.subscribe().wait_for(|signal| *signal == Some(AfterDrain::Exit)).await);
     }
 
-    /// Waits for any order to leave. Cancel-safe.
+    /// Waits for a shutdown or restart request. Cancel-safe.
     pub async fn received(&self) {
-        // Fails only without a sender, and this is one.
+        // Cannot fail, because `self` is a sender.
         drop(self.0.subscribe().wait_for(Option::is_some).await);
     }
 }
 
-/// Whether this member was cordoned before it started. A file of which nobody can say whether it is there counts as
-/// there: a machine that does too little is seen, and put right with a command.
+/// Whether this member was cordoned before it started.
+///
+/// If the marker cannot be checked, the member counts as cordoned: an idle machine is noticed, and one command fixes
+/// it.
 pub fn is_cordoned(state: &Path) -> bool {
     let file = state.join(CORDON_FILE);
-    let there = disk::is_there(&file).unwrap_or_else(|error| {
+    let exists = disk::is_there(&file).unwrap_or_else(|error| {
         tracing::warn!(file = %file.display(), %error, "cannot read whether this member is cordoned");
         true
     });
-    if there {
+    if exists {
         tracing::warn!(file = %file.display(), "this member is cordoned: it takes no new work until `lineside uncordon`");
     }
-    there
+    exists
 }
 
-/// Serves operators' calls, on whichever mesh they come. Cheap to clone.
+/// Serves operator calls from any mesh. Cheap to clone.
 #[derive(Clone)]
 pub struct OperatorRpc {
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<Command>,
     drain: DrainSignal,
 }
 
-/// What [`OperatorRpc`] are told to change, for the one task that changes what the member says of itself.
-pub struct OperatorOrders(mpsc::Receiver<Order>);
+/// The commands queued by [`OperatorRpc`], for the single task that applies them to the member's state.
+pub struct OperatorOrders(mpsc::Receiver<Command>);
 
-/// Comes when an order is carried out.
-type Changed = oneshot::Receiver<Result<(), Fault>>;
+/// Receives the result of a command.
+type Completion = oneshot::Receiver<Result<(), Fault>>;
 
-struct Order {
+struct Command {
     cordon: bool,
     by: String,
     done: oneshot::Sender<Result<(), Fault>>,
 }
 
 impl OperatorRpc {
-    /// The two ends; `drain` is given by `member.drain`.
+    /// Creates both ends of the command queue. `member.drain` raises `drain`.
     pub fn new(drain: DrainSignal) -> (Self, OperatorOrders) {
-        let (orders, to_do) = mpsc::channel(ORDERS_MAX);
-        (Self { orders, drain }, OperatorOrders(to_do))
+        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
+        (Self { commands, drain }, OperatorOrders(receiver))
     }
 
-    /// Serves one call, if its caller may.
+    /// Serves one call, if the caller is authorised.
     pub fn serve(&self, call: Incoming, local: &MemberState) -> Served {
         let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
-        if let Err(fault) = may(&call, local).and_then(|()| makes_sense(&call.method, local)) {
+        if let Err(fault) = authorise(&call, local).and_then(|()| validate(&call.method, local)) {
             tracing::warn!(
                 method = call.method,
                 by,
@@ -128,8 +130,8 @@ impl OperatorRpc {
             call.reply.fail(&fault, None);
             return Served::Done;
         }
-        let changed = match self.begin(&call.method, by) {
-            Ok(Some(changed)) => changed,
+        let completion = match self.dispatch(&call.method, by) {
+            Ok(Some(completion)) => completion,
             Ok(None) => {
                 call.reply.answer(&Empty {}, None, PayloadBuilder::new());
                 return Served::Done;
@@ -140,8 +142,8 @@ impl OperatorRpc {
             }
         };
         Served::Later(Box::pin(async move {
-            // Nobody answers any more when the member has finished what it had.
-            match changed.await.unwrap_or_else(|_| Err(leaving(""))) {
+            // The command task is gone once the member has drained.
+            match completion.await.unwrap_or_else(|_| Err(shutting_down(""))) {
                 Ok(()) => call.reply.answer(&Empty {}, None, PayloadBuilder::new()),
                 Err(fault) => call.reply.fail(&fault, None),
             }
@@ -150,26 +152,26 @@ impl OperatorRpc {
 }
 
 impl OperatorRpc {
-    /// Has an order carried out that this member's own gateway was given, by somebody who may.
-    pub async fn order(&self, asked: &str, by: String, local: &MemberState) -> Result<(), Fault> {
-        makes_sense(asked, local)?;
-        match self.begin(asked, by)? {
-            Some(changed) => changed.await.unwrap_or_else(|_| Err(leaving(""))),
+    /// Executes a command that the local gateway has received and authorised.
+    pub async fn order(&self, method_name: &str, by: String, local: &MemberState) -> Result<(), Fault> {
+        validate(method_name, local)?;
+        match self.dispatch(method_name, by)? {
+            Some(completion) => completion.await.unwrap_or_else(|_| Err(shutting_down(""))),
             None => Ok(()),
         }
     }
 
-    /// Gives an order to whom it concerns. `None` of one that needs no response: the process ends.
-    fn begin(&self, asked: &str, by: String) -> Result<Option<Changed>, Fault> {
-        if asked == method::MEMBER_DRAIN {
+    /// Dispatches a command. Returns `None` for a drain, which has no result to wait for.
+    fn dispatch(&self, method_name: &str, by: String) -> Result<Option<Completion>, Fault> {
+        if method_name == method::MEMBER_DRAIN {
             tracing::info!(by, "shutdown requested (member.drain)");
             self.drain.send();
             return Ok(None);
         }
-        let (done, changed) = oneshot::channel();
-        let order = Order { cordon: asked == method::MEMBER_CORDON, by, done };
-        match self.orders.try_send(order) {
-            Ok(()) => Ok(Some(changed)),
+        let (done, completion) = oneshot::channel();
+        let command = Command { cordon: method_name == method::MEMBER_CORDON, by, done };
+        match self.commands.try_send(command) {
+            Ok(()) => Ok(Some(completion)),
             Err(_) => {
                 let text = "other commands to this member are still running";
                 Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000))
@@ -178,9 +180,9 @@ impl OperatorRpc {
     }
 }
 
-/// Beside admins only the member itself: a command on its own machine, with its identity. Whoever can read that key can
-/// end the process, too.
-pub(super) fn may(call: &Incoming, local: &MemberState) -> Result<(), Fault> {
+/// Allows only admins, and local commands that use this member's own identity. A user who can read that key could also
+/// kill the process.
+pub(super) fn authorise(call: &Incoming, local: &MemberState) -> Result<(), Fault> {
     if call.peer.role == Role::Admin || call.peer.node == local.node {
         return Ok(());
     }
@@ -191,29 +193,31 @@ pub(super) fn may(call: &Incoming, local: &MemberState) -> Result<(), Fault> {
     Err(Fault::new(FaultCode::PermissionDenied, text))
 }
 
-/// Whether the order can be carried out as the member is now.
-fn makes_sense(asked: &str, local: &MemberState) -> Result<(), Fault> {
-    let wrong = |text: String| Err(Fault::new(FaultCode::InvalidRequest, text));
-    match asked {
-        method::MEMBER_CORDON if local.role != Role::Node => wrong(format!(
+/// Checks that the command is valid in the member's current state.
+fn validate(method_name: &str, local: &MemberState) -> Result<(), Fault> {
+    let invalid = |text: String| Err(Fault::new(FaultCode::InvalidRequest, text));
+    match method_name {
+        method::MEMBER_CORDON if local.role != Role::Node => invalid(format!(
             "{} runs no models, so it cannot be cordoned: take a gateway out of its load balancer, or stop \
              it with `lineside drain`",
             local.name
         )),
-        method::MEMBER_UNDRAIN if local.draining => Err(leaving(&local.name)),
+        method::MEMBER_UNDRAIN if local.draining => Err(shutting_down(&local.name)),
         _ => Ok(()),
     }
 }
 
-fn leaving(name: &str) -> Fault {
-    let who = if name.is_empty() { "this member" } else { name };
-    let text = format!("{who} is shutting down, which cannot be undone: start it again when it has exited");
+fn shutting_down(name: &str) -> Fault {
+    let subject = if name.is_empty() { "this member" } else { name };
+    let text =
+        format!("{subject} is shutting down, which cannot be undone: start it again when it has exited");
     Fault::new(FaultCode::InvalidRequest, text)
 }
 
 impl OperatorOrders {
-    /// Carries orders out, one after the other, until it is aborted. What is said is in force before it is on the disk:
-    /// a machine with a dying disk is what operators take out of work.
+    /// Executes commands sequentially, until it is aborted.
+    ///
+    /// A command takes effect before it is persisted, because a failing disk is a typical reason to cordon a machine.
     pub async fn carry_out(
         mut self,
         local: Arc<LocalMember>,
@@ -222,7 +226,7 @@ impl OperatorOrders {
         state: PathBuf,
     ) -> &'static str {
         let files = FileWorker::default();
-        while let Some(Order { cordon, by, done }) = self.0.recv().await {
+        while let Some(Command { cordon, by, done }) = self.0.recv().await {
             if let Some(node) = node.as_ref().filter(|_| !cordon && local.is_cordoned()) {
                 node.forget_sequences();
             }
@@ -235,17 +239,17 @@ impl OperatorOrders {
                 tracing::info!(by, "uncordoned (member.undrain)");
             }
             let file = state.join(CORDON_FILE);
-            let keep = move || keep(&file, cordon, &by).map_err(|error| error.to_string());
-            let kept = files.run(keep).await.map_err(|error| not_kept(cordon, &error));
-            // Who asked may have gone; it is done all the same.
-            let _gone = done.send(kept);
+            let persist = move || persist(&file, cordon, &by).map_err(|error| error.to_string());
+            let persisted = files.run(persist).await.map_err(|error| persist_fault(cordon, &error));
+            // The command stands even if the caller has disconnected.
+            let _gone = done.send(persisted);
         }
         "the handler of operator commands"
     }
 }
 
-/// Makes the next start begin like this.
-fn keep(file: &Path, cordon: bool, by: &str) -> std::io::Result<()> {
+/// Persists the cordon state for the next start.
+fn persist(file: &Path, cordon: bool, by: &str) -> std::io::Result<()> {
     if cordon {
         return disk::write_whole(file, format!("cordoned by {by}\n").as_bytes(), 0o600);
     }
@@ -255,7 +259,7 @@ fn keep(file: &Path, cordon: bool, by: &str) -> std::io::Result<()> {
     }
 }
 
-fn not_kept(cordon: bool, error: &FileWorkError) -> Fault {
+fn persist_fault(cordon: bool, error: &FileWorkError) -> Fault {
     tracing::error!(cordoned = cordon, %error, "the command was not saved for the next start");
     let now = if cordon { "no new work is taken now" } else { "work is taken again now" };
     let text = format!("{now}, but this could not be saved and is lost at the next start: {error}");
@@ -271,56 +275,56 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let file = home.path().join(CORDON_FILE);
         assert!(!is_cordoned(home.path()));
-        keep(&file, true, "admin me").expect("writable");
+        persist(&file, true, "admin me").expect("writable");
         assert!(is_cordoned(home.path()));
         for damaged in ["", "\0\0\0", "cordoned by admi"] {
             fs::write(&file, damaged).expect("writable");
             assert!(is_cordoned(home.path()), "{damaged:?}");
         }
-        keep(&file, false, "admin me").expect("writable");
-        keep(&file, false, "admin me").expect("nothing to take back is no error");
+        persist(&file, false, "admin me").expect("writable");
+        persist(&file, false, "admin me").expect("nothing to take back is no error");
         assert!(!is_cordoned(home.path()));
-        // Not a file at all: still a cordon, and who takes it back hears that it stays.
+        // A directory also counts as a cordon, and the failure to remove it is reported.
         fs::create_dir(&file).expect("writable");
-        assert!(is_cordoned(home.path()) && keep(&file, false, "admin me").is_err());
+        assert!(is_cordoned(home.path()) && persist(&file, false, "admin me").is_err());
     }
 
     #[test]
     fn what_cannot_be_done_says_what_to_do_instead() {
         let mut local = lineside_wire::testing::member("press", Vec::new());
         assert!(
-            makes_sense(method::MEMBER_CORDON, &local).is_ok()
-                && makes_sense(method::MEMBER_UNDRAIN, &local).is_ok()
+            validate(method::MEMBER_CORDON, &local).is_ok()
+                && validate(method::MEMBER_UNDRAIN, &local).is_ok()
         );
         local.draining = true;
-        let refused = makes_sense(method::MEMBER_UNDRAIN, &local).expect_err("it leaves");
+        let refused = validate(method::MEMBER_UNDRAIN, &local).expect_err("it leaves");
         assert!(
             refused.message.contains("press is shutting down") && refused.message.contains("start it again")
         );
-        assert!(makes_sense(method::MEMBER_DRAIN, &local).is_ok(), "the same once more changes nothing");
-        assert!(makes_sense(method::MEMBER_CORDON, &local).is_ok(), "it is for the next start");
+        assert!(validate(method::MEMBER_DRAIN, &local).is_ok(), "the same once more changes nothing");
+        assert!(validate(method::MEMBER_CORDON, &local).is_ok(), "it is for the next start");
         local.role = Role::Gateway;
-        let refused = makes_sense(method::MEMBER_CORDON, &local).expect_err("no models");
+        let refused = validate(method::MEMBER_CORDON, &local).expect_err("no models");
         assert!(refused.message.contains("lineside drain"), "{}", refused.message);
     }
 
     #[tokio::test]
     async fn the_order_to_leave_reaches_whoever_waits_whenever_it_came() {
-        let order = DrainSignal::default();
-        let received = order.clone();
-        tokio::join!(order.received(), async { received.send() });
-        order.received().await;
+        let signal = DrainSignal::default();
+        let received = signal.clone();
+        tokio::join!(signal.received(), async { received.send() });
+        signal.received().await;
     }
 
     #[tokio::test]
     async fn whoever_ends_a_member_that_restarts_has_the_last_word() {
-        let order = DrainSignal::default();
-        order.restart();
-        order.received().await;
-        assert!(order.is_restart());
-        order.send();
-        order.restart();
-        assert!(!order.is_restart());
-        order.ended().await;
+        let signal = DrainSignal::default();
+        signal.restart();
+        signal.received().await;
+        assert!(signal.is_restart());
+        signal.send();
+        signal.restart();
+        assert!(!signal.is_restart());
+        signal.ended().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The data directory at the start: taken for this process, and closed to everyone else.
+//! Locks the data directory for this process, and checks that it is private.
 
 use std::{
     fs,
@@ -16,31 +16,32 @@ use crate::{
     error::{FailureKind, MemberError, OrFail as _},
 };
 
-/// Below the data directory: what a member keeps between two starts.
+/// Holds the state that persists across restarts. Relative to the data directory.
 pub const STATE_DIRECTORY: &str = "state";
 
 /// The lock that a running member holds on its data directory.
 const LOCK_FILE: &str = "run/lock";
 
-/// The directory for what a member remembers between two starts.
+/// Returns the directory for state that persists across restarts.
 pub fn state_directory(config: &Config) -> PathBuf {
     config.data_dir().join(STATE_DIRECTORY)
 }
 
-/// Whether a process has this data directory now. Other than the process id in its address file, which may be somebody
-/// else's after a power cut, the lock ends with the process.
+/// Whether a process holds the lock on this data directory.
+///
+/// The lock ends with the process, whereas the process id in the address file may be reused after a power cut.
 pub fn is_in_use(data: &Path) -> bool {
     let Ok(lock) = fs::File::open(data.join(LOCK_FILE)) else { return false };
     matches!(flock(&lock, FlockOperation::NonBlockingLockShared), Err(rustix::io::Errno::WOULDBLOCK))
 }
 
-/// Takes the data directory for this process.
+/// Locks the data directory for this process.
 ///
 /// # Errors
-/// It cannot be used, is open to others, or another process has it.
+/// The directory is unusable, accessible to other users, or locked by another process.
 pub fn lock(data: &Path) -> Result<DataDirLock, MemberError> {
     let cannot_use = |error: std::io::Error| {
-        // A full disk is no mistake in the settings: a supervisor should try again.
+        // A full disk is not a configuration error, so a supervisor should retry.
         let (exit, remedy) = match error.kind() {
             ErrorKind::StorageFull => (FailureKind::Failed, "free space, or choose another --data-dir"),
             _ => (FailureKind::Config, "name a directory that this user may write with --data-dir"),
@@ -50,9 +51,9 @@ pub fn lock(data: &Path) -> Result<DataDirLock, MemberError> {
     if disk::tighten_if_empty(data).map_err(cannot_use)? {
         tracing::info!(directory = %data.display(), "the empty data directory was restricted to its owner (0700)");
     }
-    // Before anything is put there: whatever is wrong with it is wrong as it was found.
+    // Check before writing anything, so that an error describes the directory as it was found.
     if data.exists() {
-        check_own(data)?;
+        check_ownership(data)?;
     }
     let locked = DataDirLock::try_lock(data).map_err(cannot_use)?;
     locked.ok_or_else(|| {
@@ -65,16 +66,16 @@ pub fn lock(data: &Path) -> Result<DataDirLock, MemberError> {
     })
 }
 
-/// A data directory in use. One process at a time: two with one identity would fight for its name in the cluster.
+/// An exclusive lock on a data directory. Two processes with the same identity would conflict in the cluster.
 #[derive(Debug)]
 pub struct DataDirLock {
     file: PathBuf,
-    /// Locked as long as it is open, however this process ends.
+    /// Holds the lock while open, so that it is released however the process exits.
     _lock: fs::File,
 }
 
 impl DataDirLock {
-    /// Locks the data directory for this process; `None` when another one has it.
+    /// Locks the data directory, or returns `None` if another process holds the lock.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -94,7 +95,7 @@ impl DataDirLock {
         Ok(Some(Self { file, _lock: opened }))
     }
 
-    /// Tells the commands on this machine where the member is.
+    /// Writes the address file for local commands.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -110,8 +111,8 @@ impl Drop for DataDirLock {
     }
 }
 
-/// Whoever may write into the data directory can put another identity there.
-fn check_own(data: &Path) -> Result<(), MemberError> {
+/// Checks ownership and permissions, because write access to the data directory allows replacing the identity.
+fn check_ownership(data: &Path) -> Result<(), MemberError> {
     let unsafe_to_use = format!("the data directory {} is not safe to use", data.display());
     let me = rustix::process::geteuid().as_raw();
     match std::fs::metadata(data).map(|metadata| metadata.uid()) {
@@ -125,8 +126,8 @@ fn check_own(data: &Path) -> Result<(), MemberError> {
     }
 }
 
-/// The file that names the authority whose token made this machine a member: after a rotation a flag that stayed in a
-/// service's unit is still known for this cluster's.
+/// Records the CA whose token this member joined with, so that a leftover `--join` flag in a service unit is still
+/// recognised after a CA rotation.
 pub const JOINED_FILE: &str = "joined";
 
 /// Whether this member created its cluster. One that joined and got a copy of the CA later did not.

@@ -1,30 +1,30 @@
-//! Why a member does not start, or cannot go on.
+//! Errors that prevent a member from starting or continuing.
 
 use std::fmt;
 
 use lineside_node::runtime::NotFound;
 
-/// Why a member does not start, or cannot go on, and what a person can do about it.
+/// A fatal member error, with a remedy for the operator.
 #[derive(Debug)]
 pub struct MemberError {
-    /// Whether another start can help.
+    /// Whether a restart can help.
     pub kind: FailureKind,
     /// What happened.
     pub what: String,
-    /// The reason; empty where there is nothing to add.
+    /// The cause, or empty if there is nothing to add.
     pub why: String,
-    /// What to do; empty where nothing is known to help.
+    /// The suggested fix, or empty if none is known.
     pub remedy: String,
 }
 
-/// Whether another start can help.
+/// Classifies a failure by whether a restart can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// It can, once the machine has what was missing.
+    /// A restart can help, once the missing resource is available.
     Failed,
-    /// It cannot: the settings, or what they name, are wrong.
+    /// A restart cannot help: the settings, or the files that they refer to, are invalid.
     Config,
-    /// It can, once another member answers.
+    /// A restart can help, once another member is reachable.
     Unreachable,
 }
 
@@ -57,7 +57,7 @@ impl From<NotFound> for MemberError {
     }
 }
 
-/// A chain of causes as one line. Many errors tell their cause themselves: it is not told twice.
+/// Formats an error chain as one line, skipping causes that an earlier message already includes.
 pub fn reasons<'a>(chain: impl Iterator<Item = &'a (dyn std::error::Error + 'static)>) -> String {
     let mut line = String::new();
     for cause in chain.map(ToString::to_string) {
@@ -70,7 +70,7 @@ pub fn reasons<'a>(chain: impl Iterator<Item = &'a (dyn std::error::Error + 'sta
     line
 }
 
-/// Says of an error what it stopped, and what to do about it.
+/// Converts an error into a [`MemberError`], adding what failed and a remedy.
 pub trait OrFail<T> {
     fn or_fail(
         self,

@@ -1,7 +1,8 @@
 //! Pushed settings of a running member: `member.settings`, the trial after a restart, and the relay between members.
 //!
-//! `store` carries out every change, one at a time. `relay` fetches revisions from other members while this one runs, and
-//! `prefetch` does so before its gateway opens. `diagnostics` words what differs. `push` is the administrator's side.
+//! `store` carries out every change, one at a time. `relay` fetches revisions from other members while this one runs,
+//! and `prefetch` does so before its gateway opens. `diagnostics` reports differences. `push` is the administrator's
+//! side.
 
 mod applied;
 mod diagnostics;
@@ -33,18 +34,18 @@ use tokio::{
 
 use self::{applied::Applied, store::Effects};
 pub use self::{applied::PushedKeys, store::SettingsStore};
-use super::cordon::{DrainSignal, may};
+use super::cordon::{DrainSignal, authorise};
 use crate::reload_signal::ReloadSignal;
 
-/// How long a member that was restarted with new settings waits to hear that it is well: its models may load for minutes.
-const TRIAL: Duration = Duration::from_secs(300);
+/// How long a member restarted with new settings waits for its health to be confirmed. Models may take minutes to load.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Half of what a response may have, and more than any one revision.
+/// Half the response size limit, and more than any single revision.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// What is each machine's own: two members with one name or address are a mistake.
-/// A pushed destination would send a member's keys anywhere, and a pushed retention would delete its backups.
-const OWN_KEYS: [&str; 10] = [
+/// Machine-specific settings, which cannot be pushed. Members must not share a name or an address. A pushed backup
+/// destination could send a member's keys anywhere, and a pushed retention could delete its backups.
+const MACHINE_KEYS: [&str; 10] = [
     "backup.directory",
     "backup.interval",
     "backup.keep",
@@ -57,7 +58,7 @@ const OWN_KEYS: [&str; 10] = [
     "node.onnxruntime",
 ];
 
-/// Serves `member.settings`, on whichever mesh it comes.
+/// Serves `member.settings` calls from any mesh.
 #[derive(Clone)]
 pub struct SettingsRpc {
     /// Locked on the file worker's thread alone, never on the network's.
@@ -68,11 +69,11 @@ pub struct SettingsRpc {
     /// Wakes the relay after a step of a push.
     changed: Arc<Notify>,
     reload: ReloadSignal,
-    leave: DrainSignal,
+    drain: DrainSignal,
 }
 
 impl SettingsRpc {
-    pub fn new(mut store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
+    pub fn new(mut store: SettingsStore, reload: ReloadSignal, drain: DrainSignal) -> Self {
         let applied = Arc::new(ArcSwapOption::from_pointee(store.take_applied()));
         let audit_log = store.audit_log.clone();
         let store = Arc::new(Mutex::new(store));
@@ -83,11 +84,12 @@ impl SettingsRpc {
             files: FileWorker::default(),
             changed: Arc::default(),
             reload,
-            leave,
+            drain,
         }
     }
 
-    /// Serves one call, if its caller may. `check` finds what keeps valid settings from being used in this cluster.
+    /// Serves one call, if the caller is authorised. `check` returns the reasons why otherwise valid settings cannot be
+    /// used in this cluster.
     pub fn serve<F: Future<Output = Vec<String>> + Send + 'static>(
         &self,
         call: Incoming,
@@ -97,7 +99,7 @@ impl SettingsRpc {
         let params = decode_part::<SettingsParams>(&call.params).and_then(|params| match params.step {
             // Revisions are signed, so any member may relay them.
             SettingsStep::List => Ok(params),
-            _ => may(&call, local).map(|()| params),
+            _ => authorise(&call, local).map(|()| params),
         });
         let params = match params {
             Ok(params) => params,
@@ -145,7 +147,8 @@ impl SettingsRpc {
         &self.audit_log
     }
 
-    /// Serves `settings.superseded`: the latest that fit one response, but for the last `skip`.
+    /// Serves `settings.superseded`: skips the newest `skip` revisions, and returns as many of the next as fit a
+    /// response.
     pub fn serve_superseded(&self, call: Incoming) -> Served {
         #[derive(serde::Deserialize)]
         struct Params {
@@ -189,7 +192,7 @@ impl SettingsRpc {
         revisions.map_err(|error| Fault::new(FaultCode::Busy, error))
     }
 
-    /// Those and the ones that they have replaced, as far as these are kept.
+    /// Returns the effective revisions, and the superseded ones that are still retained.
     pub async fn history(&self) -> Result<Vec<SettingsRevision>, Fault> {
         let all = self.with_store(|store| Ok([store.superseded(), store.revisions()].concat())).await;
         let mut all = all.map_err(|error| Fault::new(FaultCode::Busy, error))?;
@@ -197,12 +200,12 @@ impl SettingsRpc {
         Ok(all)
     }
 
-    /// Runs work on the store, and signals the reload or restart that it asks for.
+    /// Runs `work` on the store, and signals any reload or restart that results.
     async fn with_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut SettingsStore) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let Self { store, applied, reload, leave, .. } = self.clone();
+        let Self { store, applied, reload, drain, .. } = self.clone();
         let work = move || {
             let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
             let result = work(&mut store);
@@ -212,7 +215,7 @@ impl SettingsRpc {
             // Signalled here, because the files have changed even if the caller has gone.
             let Effects { reloads, restarts } = store.take_effects();
             if restarts {
-                leave.restart();
+                drain.restart();
             } else if reloads {
                 reload.ring();
             }
@@ -223,7 +226,7 @@ impl SettingsRpc {
 
     /// Rolls back if the settings that this process started with are not confirmed in time. Never ends.
     pub async fn watch_trial(self) -> &'static str {
-        sleep(TRIAL).await;
+        sleep(TRIAL_TIMEOUT).await;
         if let Err(error) = self.with_store(SettingsStore::end_trial).await {
             tracing::error!(error, "cannot restore the previous settings");
         }
@@ -231,51 +234,51 @@ impl SettingsRpc {
     }
 }
 
-/// What these settings would change here, or why they cannot be used.
+/// Returns the changes that the settings in `text` would make on this member, or why they are invalid.
 fn compare(source: &ConfigSource, started: &Settings, has_gateway: bool, text: &str) -> SettingsResult {
-    let wrong = |invalid: InvalidConfig| SettingsResult {
+    let reject = |invalid: InvalidConfig| SettingsResult {
         mistakes: invalid.mistakes.iter().map(|one| format!("{}: {}", one.what(), one.why())).collect(),
         ..SettingsResult::default()
     };
     let new = match source.settings_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new))
     {
         Ok(new) => new,
-        Err(invalid) => return wrong(invalid),
+        Err(invalid) => return reject(invalid),
     };
     let file = source.pushed().file();
     let is_pushed = |key: &&&str| matches!(new.origin(key), Origin::File { file: of, .. } if *of == file);
-    // Behind a flag it would count one day: from the first start without that flag on.
+    // Also reject a key that a flag overrides: it would take effect at the first start without that flag.
     let written = text.parse::<toml::Table>().unwrap_or_default();
     let is_written = |key: &str| {
         key.split_once('.')
             .is_some_and(|(section, key)| written.get(section).and_then(|keys| keys.get(key)).is_some())
     };
-    let own: Vec<_> = OWN_KEYS.iter().filter(|key| is_written(key) || is_pushed(key)).collect();
+    let own: Vec<_> = MACHINE_KEYS.iter().filter(|key| is_written(key) || is_pushed(key)).collect();
     if !own.is_empty() {
         let mistakes =
             own.iter().map(|key| format!("{key} is specific to each machine: remove it")).collect();
         return SettingsResult { mistakes, ..SettingsResult::default() };
     }
     let loaded = source.settings();
-    let (present, stored) =
+    let (current, stored) =
         loaded.as_ref().map_or((started, &[][..]), |loaded| (loaded, &loaded.pushed_files));
     let mut mistakes = new.check_pushed_files(stored, has_gateway);
     if has_gateway {
-        // Only of upstreams that change: a file that was lost later must not block every other push.
-        mistakes.extend(new.missing_upstream_files(&present.config.gateway.routing.upstreams));
+        // Check only changed upstreams, so that a file that went missing later does not block unrelated pushes.
+        mistakes.extend(new.missing_upstream_files(&current.config.gateway.routing.upstreams));
     }
     if !mistakes.is_empty() {
-        return wrong(InvalidConfig { mistakes });
+        return reject(InvalidConfig { mistakes });
     }
     let mut changed = ChangedKeys {
-        live: ChangedKeys::between(present, &new).live,
+        live: ChangedKeys::between(current, &new).live,
         later: ChangedKeys::between(started, &new).later,
     };
     let brokers = BrokerChange::between(&started.config, &new.config);
     if !has_gateway {
         changed.drop_gateway_keys();
     } else if brokers.is_empty() {
-        // The order of the tables means nothing.
+        // Only the order of the tables changed, which has no effect.
         changed.later.retain(|key| key != "brokers");
     } else {
         changed.later.extend(brokers.iter().map(BrokerChange::to_string));
@@ -310,7 +313,7 @@ mod tests {
         assert_eq!(compare(&source, &started, false, text).live, ["log.level"]);
         source.pushed().replace(text.as_bytes()).expect("writable");
         assert_eq!(source.load().expect("good").config.gateway.burst, 9, "it counts before the own file");
-        // The same once more: only the restart is left to do.
+        // Repeating the push leaves only the restart.
         let again = compare(&source, &started, true, text);
         assert_eq!((again.live.len(), again.later.len()), (0, 1));
     }

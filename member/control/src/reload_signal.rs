@@ -1,8 +1,8 @@
-//! The signal to read the settings again.
+//! The signal to reload the settings.
 
 use tokio::sync::watch;
 
-/// The order to read the settings again. Clones are the same one.
+/// A request to reload the settings, shared between clones.
 #[derive(Clone, Debug)]
 pub struct ReloadSignal(watch::Sender<u64>);
 
@@ -13,7 +13,7 @@ impl Default for ReloadSignal {
 }
 
 impl ReloadSignal {
-    /// Changes with each signal.
+    /// Subscribes to reload requests.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.0.subscribe()
     }

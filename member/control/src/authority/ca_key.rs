@@ -1,4 +1,4 @@
-//! Opens the authority on this machine, where its key is here and can be used.
+//! Opens the local CA, if its key is on this machine and usable.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -7,20 +7,19 @@ use lineside_member_config::Config;
 
 use crate::error::{FailureKind, MemberError, OrFail as _};
 
-/// What lies in the place of an authority.
+/// The result of opening the local CA.
 #[derive(Default)]
 pub struct LocalCa {
-    /// The authority, if its key is there and can be used.
+    /// The CA, if its key is present and usable.
     pub authority: Option<Authority>,
-    /// Why it cannot be read, for whoever can mend it.
+    /// Why the CA cannot be used, for the operator.
     pub problem: Option<String>,
 }
 
-/// Looks for the authority below the data directory. What keeps it from being used is told here, and does not keep the
-/// member from working.
+/// Opens the CA in the data directory. An unusable CA is logged, and does not stop the member.
 ///
 /// # Errors
-/// Others can read the key: nothing is started with that.
+/// Other users can read the key, in which case the member must not start.
 pub fn open(config: &Config, identity: &Identity) -> Result<LocalCa, MemberError> {
     let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
     if !disk::is_there(&directory).unwrap_or(true) {
@@ -55,7 +54,7 @@ pub fn open(config: &Config, identity: &Identity) -> Result<LocalCa, MemberError
     Ok(LocalCa { authority: Some(authority.with_lifetimes(config.lifetimes())), problem: None })
 }
 
-/// What it means that the authority cannot be read, and what to do.
+/// Describes the consequences of an unreadable CA, and the remedy.
 pub(crate) fn unreadable(error: &AuthorityError) -> String {
     let remedy = match error {
         AuthorityError::File { path, source } if source.kind() == ErrorKind::PermissionDenied => {
@@ -73,7 +72,7 @@ pub(crate) fn unreadable(error: &AuthorityError) -> String {
     )
 }
 
-/// `None` when the key has a passphrase that nobody gave, which was told.
+/// Loads the CA. Logs a warning and returns `None` if the key is encrypted and no passphrase is available.
 fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, AuthorityError> {
     if !Authority::is_locked(directory)? {
         return Authority::load(directory).map(Some);
@@ -97,7 +96,7 @@ fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, Authorit
     }
 }
 
-/// Logs that the keys here sign no more, and returns that as this member's problem.
+/// Logs that the local CA key has been superseded, and returns that as this member's problem.
 pub(crate) fn superseded() -> String {
     let problem = "the CA key here no longer signs, and this host lacks the new one: run `lineside certs add-host` \
                    for it on the host that rotated, or delete its directory ca/ and restart it";

@@ -1,8 +1,8 @@
-//! The worker of the cluster's certificate authority: joins and renewals, one after the other.
+//! The CA worker, which handles joins and renewals sequentially.
 //!
-//! A thread of its own, because each response waits for the disk. It also looks twice a second whether a command on this
-//! machine changed the authority (a token, a revocation, a rotation), and tells the trust agent of the new list. On a member
-//! without the key it sleeps until that arrives.
+//! It has its own thread, because each response waits for the disk. Twice a second it also polls for changes by local
+//! commands (a token, a revocation, a rotation), and passes any new trust list to the trust agent. On a member without
+//! the CA key, it sleeps until the key is installed.
 
 use std::{
     collections::BTreeSet,
@@ -38,69 +38,69 @@ use super::ca_key::{LocalCa, superseded, unreadable};
 use super::passphrase_guard::PassphraseGuard;
 use crate::error::{FailureKind, MemberError, OrFail as _};
 
-/// Jobs that wait. Each takes a few syncs of the disk; beyond, the caller asks again or elsewhere.
+/// Queue capacity. Each job takes a few disk syncs, so further callers retry later or at another CA host.
 const JOBS_MAX: usize = 8;
 
-/// When a caller that found the queue full is to come again.
-const BUSY_FOR_MS: u64 = 500;
+/// The retry delay suggested to a caller when the queue is full.
+const BUSY_RETRY_MS: u64 = 500;
 
-/// How often the worker looks for changes that others made on this machine.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often the worker polls for changes by other local processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a list of another holder is taken in again that could not be written.
-const MERGE_EVERY: Duration = Duration::from_secs(30);
+/// Retry interval for merging another CA host's trust list after a failed write.
+const MERGE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often the certificates that joiners are shown are made anew; they last a day.
-const CERTIFICATES_EVERY: Duration = Duration::from_secs(3600);
+/// How often the certificates presented to joining machines are reissued. They are valid for a day.
+const REISSUE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What the worker is asked for.
+/// A request to the worker.
 enum Job {
     Join {
         params: JoinParams,
         exporter: [u8; 32],
         remote: SocketAddr,
-        answer: Answer,
+        reply: ReplySender,
     },
     RenewExpired {
         params: RenewExpiredParams,
         exporter: [u8; 32],
         remote: SocketAddr,
-        answer: Answer,
+        reply: ReplySender,
     },
     Renew {
         peer: Box<PeerIdentity>,
         params: RenewParams,
-        answer: Answer,
-        _place: QueueSlot,
+        reply: ReplySender,
+        _slot: QueueSlot,
     },
     Web {
         peer: Box<PeerIdentity>,
         params: WebParams,
-        answer: Answer,
-        _place: QueueSlot,
+        reply: ReplySender,
+        _slot: QueueSlot,
     },
     Merge {
-        seen: Box<SignedTrust>,
+        list: Box<SignedTrust>,
     },
     Resume {
         newest: Box<SignedTrust>,
     },
-    /// Work that stores and opens a CA, which takes the place of the present one.
+    /// Stores and opens a CA, which replaces the current one.
     Install {
         work: Install,
-        answer: Answer<(bool, Option<String>)>,
+        reply: ReplySender<(bool, Option<String>)>,
     },
-    /// A token for one machine, and when it ends.
+    /// Creates a join token for one machine, and returns it with its expiry time.
     Invite {
         order: TokenOrder,
-        answer: Answer<(Token, SystemTime)>,
+        reply: ReplySender<(Token, SystemTime)>,
     },
-    /// An administrator of this name, for one order.
+    /// Issues admin credentials with this name, for a single command.
     Admin {
         name: String,
-        answer: Answer<Credentials>,
+        reply: ReplySender<Credentials>,
     },
-    /// Work that responds by itself.
+    /// Runs a closure, which sends its own response.
     Run(Work),
 }
 
@@ -108,12 +108,12 @@ type Work = Box<dyn FnOnce(&Authority, SystemTime) + Send>;
 
 type Install = Box<dyn FnOnce(SystemTime) -> Result<LocalCa, Fault> + Send>;
 
-type Answer<T = Enrolled> = oneshot::Sender<Result<T, Fault>>;
+type ReplySender<T = Enrolled> = oneshot::Sender<Result<T, Fault>>;
 
-/// Nodes whose renewal waits: each has one place, so that one that asks without end keeps nobody else away.
+/// The nodes with a queued renewal. Each gets one slot, so that no node can starve the others.
 type WaitingNodes = Arc<Mutex<BTreeSet<NodeId>>>;
 
-/// The place of one, until it is dropped. The lock is held for a look-up.
+/// A node's slot in the queue, released on drop. The lock is held only for a lookup.
 struct QueueSlot {
     node: NodeId,
     waiting: WaitingNodes,
@@ -132,25 +132,25 @@ impl Drop for QueueSlot {
     }
 }
 
-/// What the worker tells its handles.
+/// The state that the worker shares with its handles.
 #[derive(Default)]
 struct CaState {
     is_open: AtomicBool,
     is_held: AtomicBool,
     /// Set while the machine that a restored CA would revoke may still run.
     stays_held: AtomicBool,
-    /// Why the CA cannot be used: told once in the log, and to others for as long as it is so.
+    /// Why the CA cannot be used. Logged once, and reported for as long as it lasts.
     problem: ArcSwapOption<String>,
-    /// Why it cannot follow the cluster's trust list.
+    /// Why the CA cannot follow the cluster's trust list.
     conflict: ArcSwapOption<String>,
 }
 
-/// Hands jobs to the worker; cheap to clone. The thread ends with the last one.
+/// Submits jobs to the CA worker. Cheap to clone. The thread exits when the last handle is dropped.
 #[derive(Clone)]
 pub struct CaHandle {
     jobs: SyncSender<Job>,
     waiting: WaitingNodes,
-    /// Of those that wait for a certificate for HTTPS: a node may wait for both.
+    /// Separate slots for HTTPS certificates, because a node may request both kinds at once.
     waiting_web: WaitingNodes,
     certificates: Arc<ArcSwap<JoinCertificates>>,
     lists: watch::Receiver<Option<SignedTrust>>,
@@ -160,10 +160,10 @@ pub struct CaHandle {
 }
 
 impl CaHandle {
-    /// Begins to serve for the member that has these credentials.
+    /// Starts the worker for the member with these credentials.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// The thread cannot be spawned.
     pub fn start(
         ca: impl Into<LocalCa>,
         credentials: &Credentials,
@@ -206,19 +206,19 @@ impl CaHandle {
             version: None,
             refresh_at: Instant::now(),
             state: Arc::clone(&handle.state),
-            missed: None,
+            pending_merge: None,
         };
-        // Before the first joiner can come.
+        // Initialise before the first join request can arrive.
         worker.adopt(ca);
         (handle, worker, jobs_out)
     }
 
-    /// Told of every list that the authority signed, and of the last one again when it opens or closes.
+    /// Subscribes to the trust lists that the CA signs. Also notifies when the CA opens or closes.
     pub(crate) fn lists(&self) -> watch::Receiver<Option<SignedTrust>> {
         self.lists.clone()
     }
 
-    /// Whether the key is here that signs for the cluster.
+    /// Whether this member holds the cluster's current signing key.
     pub fn is_open(&self) -> bool {
         self.state.is_open.load(Ordering::SeqCst) && self.lists.has_changed().is_ok()
     }
@@ -228,47 +228,47 @@ impl CaHandle {
         self.state.is_held.load(Ordering::SeqCst)
     }
 
-    /// What keeps the CA on this machine from its work.
+    /// Returns the reason why the local CA cannot work, if any.
     pub fn problem(&self) -> Option<String> {
         let problem = self.state.problem.load_full().or_else(|| self.state.conflict.load_full());
         problem.as_deref().cloned().or_else(|| self.is_held().then(|| CA_HELD.to_owned()))
     }
 
-    /// Ends the hold of a restored CA. Lost when the queue is full: it is told again.
+    /// Releases the hold on a restored CA. The request is dropped if the queue is full, so the caller must repeat it.
     pub(crate) fn resume(&self, newest: SignedTrust) {
         if !self.state.stays_held.load(Ordering::SeqCst) {
             let _full = self.jobs.try_send(Job::Resume { newest: Box::new(newest) });
         }
     }
 
-    /// Keeps a restored CA from resuming by itself, or lets it.
+    /// Sets whether a restored CA is prevented from resuming automatically.
     pub fn keep_held(&self, stays_held: bool) {
         self.state.stays_held.store(stays_held, Ordering::SeqCst);
     }
 
-    /// Serves with the CA that `work` stores and opens. Responds whether that is open, and with its problem.
+    /// Switches to the CA that `work` stores and opens. Returns whether that CA is open, and its problem.
     pub(super) fn install(
         &self,
         work: impl FnOnce(&Config, SystemTime) -> Result<LocalCa, Fault> + Send + 'static,
     ) -> BoxFuture<'static, Result<(bool, Option<String>), Fault>> {
         let config = Arc::clone(&self.config);
-        self.ask(|answer| Job::Install { work: Box::new(move |now| work(&config, now)), answer })
+        self.submit(|reply| Job::Install { work: Box::new(move |now| work(&config, now)), reply })
     }
 
-    /// Does a member's work with the authority, in the one place that the member has in the queue.
+    /// Runs `work` on the CA on behalf of `node`, using that node's queue slot.
     pub(super) fn run_for<T: Send + 'static>(
         &self,
         node: NodeId,
         work: impl FnOnce(&Authority, SystemTime) -> Result<T, Fault> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Fault>> {
-        let Some(place) = QueueSlot::take(&self.waiting, node) else {
+        let Some(slot) = QueueSlot::take(&self.waiting, node) else {
             return Box::pin(std::future::ready(Err(busy())));
         };
-        self.ask(|answer| {
+        self.submit(|reply| {
             Job::Run(Box::new(move |authority, now| {
                 let result = work(authority, now);
-                drop(place);
-                let _gone = answer.send(result);
+                drop(slot);
+                let _gone = reply.send(result);
             }))
         })
     }
@@ -280,62 +280,62 @@ impl CaHandle {
         params: RenewParams,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
         match QueueSlot::take(&self.waiting, peer.node) {
-            Some(_place) => self.ask(|answer| Job::Renew { peer: Box::new(peer), params, answer, _place }),
+            Some(_slot) => self.submit(|reply| Job::Renew { peer: Box::new(peer), params, reply, _slot }),
             None => Box::pin(std::future::ready(Err(busy()))),
         }
     }
 
-    /// Issues a certificate for HTTPS to a peer, or to ourselves.
+    /// Issues an HTTPS certificate to a peer, or to this member.
     pub fn web(&self, peer: PeerIdentity, params: WebParams) -> BoxFuture<'static, Result<Enrolled, Fault>> {
         match QueueSlot::take(&self.waiting_web, peer.node) {
-            Some(_place) => self.ask(|answer| Job::Web { peer: Box::new(peer), params, answer, _place }),
+            Some(_slot) => self.submit(|reply| Job::Web { peer: Box::new(peer), params, reply, _slot }),
             None => Box::pin(std::future::ready(Err(busy()))),
         }
     }
 
-    /// Takes in a list that came from elsewhere. Lost when the queue is full: it is told again.
-    pub fn merge(&self, seen: SignedTrust) -> bool {
-        self.jobs.try_send(Job::Merge { seen: Box::new(seen) }).is_ok()
+    /// Queues the merge of another member's trust list. Returns false if the queue is full, so the caller must retry.
+    pub fn merge(&self, list: SignedTrust) -> bool {
+        self.jobs.try_send(Job::Merge { list: Box::new(list) }).is_ok()
     }
 
-    /// Makes a token for one machine; it says nothing yet of where the machine goes.
+    /// Creates a join token for one machine. The token has no addresses yet.
     pub fn invite(&self, order: TokenOrder) -> BoxFuture<'static, Result<(Token, SystemTime), Fault>> {
-        self.ask(|answer| Job::Invite { order, answer })
+        self.submit(|reply| Job::Invite { order, reply })
     }
 
-    /// Makes an administrator, whose certificate is on no disk.
+    /// Issues admin credentials that exist only in memory.
     pub fn admin(&self, name: String) -> BoxFuture<'static, Result<Credentials, Fault>> {
-        self.ask(|answer| Job::Admin { name, answer })
+        self.submit(|reply| Job::Admin { name, reply })
     }
 
-    /// Does an operator's work with the authority, unless the caller has gone by its turn.
+    /// Runs an operator's `work` on the CA, unless the caller cancels while it is queued.
     pub fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Authority, SystemTime) -> Result<T, AuthorityError> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Fault>> {
-        self.ask(|answer| {
+        self.submit(|reply| {
             Job::Run(Box::new(move |authority, now| {
-                if !answer.is_closed() {
-                    let _gone = answer.send(work(authority, now).map_err(|error| order_fault(&error)));
+                if !reply.is_closed() {
+                    let _gone = reply.send(work(authority, now).map_err(|error| command_fault(&error)));
                 }
             }))
         })
     }
 
-    fn ask<T: Send + 'static>(
+    fn submit<T: Send + 'static>(
         &self,
-        job: impl FnOnce(Answer<T>) -> Job,
+        job: impl FnOnce(ReplySender<T>) -> Job,
     ) -> BoxFuture<'static, Result<T, Fault>> {
-        let (answer, answered) = oneshot::channel();
-        let refused = match self.jobs.try_send(job(answer)) {
+        let (reply, response) = oneshot::channel();
+        let rejection = match self.jobs.try_send(job(reply)) {
             Ok(()) => None,
             Err(TrySendError::Full(_)) => Some(busy()),
             Err(TrySendError::Disconnected(_)) => Some(closed()),
         };
         Box::pin(async move {
-            match refused {
+            match rejection {
                 Some(fault) => Err(fault),
-                None => answered.await.unwrap_or_else(|_| Err(closed())),
+                None => response.await.unwrap_or_else(|_| Err(closed())),
             }
         })
     }
@@ -352,7 +352,7 @@ impl Enrolment for CaHandle {
         exporter: [u8; 32],
         remote: SocketAddr,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
-        self.ask(|answer| Job::Join { params, exporter, remote, answer })
+        self.submit(|reply| Job::Join { params, exporter, remote, reply })
     }
 
     fn renew_expired(
@@ -361,39 +361,39 @@ impl Enrolment for CaHandle {
         exporter: [u8; 32],
         remote: SocketAddr,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
-        self.ask(|answer| Job::RenewExpired { params, exporter, remote, answer })
+        self.submit(|reply| Job::RenewExpired { params, exporter, remote, reply })
     }
 }
 
 fn busy() -> Fault {
-    Fault::new(FaultCode::Busy, "the CA is busy; try again").retry_after_ms(BUSY_FOR_MS)
+    Fault::new(FaultCode::Busy, "the CA is busy; try again").retry_after_ms(BUSY_RETRY_MS)
 }
 
 fn closed() -> Fault {
     Fault::new(FaultCode::Unreachable, "this member does not have the CA key; try a CA host")
 }
 
-/// Signs, on a thread of its own.
+/// The state of the signing thread.
 struct CaWorker {
-    /// `None` while the key that signs is not here.
+    /// `None` while this member lacks the current signing key.
     authority: Option<Authority>,
     node: NodeId,
     clock: Clock,
     lists: watch::Sender<Option<SignedTrust>>,
     certificates: Arc<ArcSwap<JoinCertificates>>,
-    /// Of what is on the disk, when it was last looked at.
+    /// The CA's on-disk version at the last refresh.
     version: Option<u64>,
     refresh_at: Instant,
     state: Arc<CaState>,
-    /// A list of another holder that could not be written, and when to try again.
-    missed: Option<(Box<SignedTrust>, Instant)>,
+    /// Another CA host's trust list that could not be written, and when to retry.
+    pending_merge: Option<(Box<SignedTrust>, Instant)>,
 }
 
 impl CaWorker {
     fn run(&mut self, jobs: &Receiver<Job>) {
         loop {
             let job = match self.authority {
-                Some(_) => jobs.recv_timeout(LOOK_EVERY),
+                Some(_) => jobs.recv_timeout(POLL_INTERVAL),
                 None => jobs.recv().map_err(RecvTimeoutError::from),
             };
             match job {
@@ -401,57 +401,57 @@ impl CaWorker {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            self.merge_missed();
-            self.look();
+            self.retry_merge();
+            self.poll();
         }
     }
 
-    /// Serves with this CA from now on, or with none.
+    /// Replaces the current CA, possibly with none.
     fn adopt(&mut self, LocalCa { authority, problem }: LocalCa) {
         (self.authority, self.version) = (authority, None);
         self.state.problem.store(problem.map(Arc::new));
         self.state.conflict.store(None);
-        self.look();
+        self.poll();
     }
 
     fn work(&mut self, job: Job) {
         let now = self.clock.now();
-        if let Job::Install { work, answer } = job {
+        if let Job::Install { work, reply } = job {
             let installed = work(now).map(|ca| {
                 self.adopt(ca);
                 (self.authority.is_some(), self.state.problem.load_full().as_deref().cloned())
             });
-            let _gone = answer.send(installed);
+            let _gone = reply.send(installed);
             return;
         }
-        // Dropping a job tells its caller that the key is not here.
+        // Dropping a job fails it with the fault from `closed`.
         let Some(authority) = &self.authority else { return };
         match job {
-            // Whoever waited too long has gone, after a disk that hung, say: no token is used up and no certificate
-            // made for nobody. Who goes later has lost nothing: a joiner that comes again gets the same.
-            Job::Join { answer, .. }
-            | Job::RenewExpired { answer, .. }
-            | Job::Renew { answer, .. }
-            | Job::Web { answer, .. }
-                if answer.is_closed() => {}
-            Job::Join { params, exporter, remote, answer } => {
+            // Skip jobs whose caller has timed out, as after a disk stall, so that no token or certificate is wasted. A
+            // later timeout is harmless, because a repeated join gets the same result.
+            Job::Join { reply, .. }
+            | Job::RenewExpired { reply, .. }
+            | Job::Renew { reply, .. }
+            | Job::Web { reply, .. }
+                if reply.is_closed() => {}
+            Job::Join { params, exporter, remote, reply } => {
                 let joined = authority.join(&params, &exporter, &remote.ip().to_string(), now);
-                let _gone = answer.send(joined.map_err(|refusal| join_fault(&refusal)));
+                let _gone = reply.send(joined.map_err(|refusal| join_fault(&refusal)));
             }
-            Job::RenewExpired { params, exporter, remote, answer } => {
+            Job::RenewExpired { params, exporter, remote, reply } => {
                 let from = remote.ip().to_string();
                 let renewed = authority.renew_expired(&params, &exporter, &from, now);
-                let _gone = answer.send(renewed.map_err(|refusal| renew_fault(&refusal)));
+                let _gone = reply.send(renewed.map_err(|refusal| renew_fault(&refusal)));
             }
-            Job::Renew { peer, params, answer, _place } => {
+            Job::Renew { peer, params, reply, _slot } => {
                 let renewed = authority.renew(&peer, &params, now);
-                let _gone = answer.send(renewed.map_err(|refusal| renew_fault(&refusal)));
+                let _gone = reply.send(renewed.map_err(|refusal| renew_fault(&refusal)));
             }
-            Job::Web { peer, params, answer, _place } => {
+            Job::Web { peer, params, reply, _slot } => {
                 let issued = authority.web(&peer, &params, now);
-                let _gone = answer.send(issued.map_err(|refusal| renew_fault(&refusal)));
+                let _gone = reply.send(issued.map_err(|refusal| renew_fault(&refusal)));
             }
-            Job::Merge { seen } => self.merge(seen),
+            Job::Merge { list } => self.merge(list),
             Job::Resume { newest } => {
                 let conflict = authority.resume(Some(&newest), now).err();
                 let conflict = conflict.map(|error| format!("its restored CA cannot resume: {error}"));
@@ -459,33 +459,33 @@ impl CaWorker {
             }
             Job::Install { .. } => unreachable!("it was handled above"),
             Job::Run(work) => work(authority, now),
-            Job::Invite { answer, .. } if answer.is_closed() => {}
-            Job::Invite { order, answer } => {
+            Job::Invite { reply, .. } if reply.is_closed() => {}
+            Job::Invite { order, reply } => {
                 let token = authority.create_token(&order, now);
-                let ends = now + order.lifetime;
+                let expires_at = now + order.lifetime;
                 let _gone =
-                    answer.send(token.map(|token| (token, ends)).map_err(|error| order_fault(&error)));
+                    reply.send(token.map(|token| (token, expires_at)).map_err(|error| command_fault(&error)));
             }
-            Job::Admin { answer, .. } if answer.is_closed() => {}
-            Job::Admin { name, answer } => {
-                let _gone = answer.send(self.admin(authority, name, now));
+            Job::Admin { reply, .. } if reply.is_closed() => {}
+            Job::Admin { name, reply } => {
+                let _gone = reply.send(self.admin(authority, name, now));
             }
         }
     }
 
     fn admin(&self, authority: &Authority, name: String, now: SystemTime) -> Result<Credentials, Fault> {
         let issued = authority.issue(&Subject::new(Role::Admin, name), now);
-        let issued = issued.map_err(|error| order_fault(&error))?;
+        let issued = issued.map_err(|error| command_fault(&error))?;
         let identity = Identity::of(&issued);
         let broken = |_| Fault::new(FaultCode::Internal, "the CA issued a certificate that cannot be used");
         Ok(Credentials::new(Arc::new(identity.map_err(broken)?), self.clock.clone()))
     }
 
-    fn merge(&mut self, seen: Box<SignedTrust>) {
-        // One that comes later holds what this one did: their numbers grow.
-        self.missed = None;
+    fn merge(&mut self, list: Box<SignedTrust>) {
+        // List numbers only grow, so a later list supersedes the pending one.
+        self.pending_merge = None;
         let Some(authority) = &self.authority else { return };
-        match authority.merge(&seen, self.clock.now()) {
+        match authority.merge(&list, self.clock.now()) {
             Ok(true) => tracing::info!("merged changes from another CA host"),
             Ok(false) => {}
             Err(error) => {
@@ -494,20 +494,20 @@ impl CaWorker {
                     self.state.conflict.store(Some(Arc::new(error.to_string())));
                 }
                 if let AuthorityError::File { .. } | AuthorityError::Busy(_) = error {
-                    self.missed = Some((seen, Instant::now() + MERGE_EVERY));
+                    self.pending_merge = Some((list, Instant::now() + MERGE_RETRY_INTERVAL));
                 }
             }
         }
     }
 
-    fn merge_missed(&mut self) {
-        if let Some((seen, _)) = self.missed.take_if(|(_, at)| *at <= Instant::now()) {
-            self.merge(seen);
+    fn retry_merge(&mut self) {
+        if let Some((list, _)) = self.pending_merge.take_if(|(_, at)| *at <= Instant::now()) {
+            self.merge(list);
         }
     }
 
-    /// Looks for changes on the disk, and tells the trust agent if the CA has opened or closed.
-    fn look(&mut self) {
+    /// Polls the disk for changes, and notifies the trust agent if the CA has opened or closed.
+    fn poll(&mut self) {
         self.refresh();
         if self.authority.take_if(|authority| !authority.is_current()).is_some() {
             self.state.problem.store(Some(Arc::new(superseded())));
@@ -529,7 +529,7 @@ impl CaWorker {
         match self.publish(authority) {
             Ok(()) => {
                 self.version = Some(version);
-                self.refresh_at = now + CERTIFICATES_EVERY;
+                self.refresh_at = now + REISSUE_INTERVAL;
                 if self.state.problem.swap(None).is_some() {
                     tracing::info!("the CA on this machine can be read again");
                 }
@@ -546,10 +546,10 @@ impl CaWorker {
         let list = authority.trust()?;
         let certificates = authority.join_certificates(self.node, self.clock.now())?;
         self.certificates.store(Arc::new(certificates));
-        self.lists.send_if_modified(|told| {
-            let is_new = told.as_ref() != Some(&list);
+        self.lists.send_if_modified(|published| {
+            let is_new = published.as_ref() != Some(&list);
             if is_new {
-                *told = Some(list);
+                *published = Some(list);
             }
             is_new
         });
@@ -557,7 +557,7 @@ impl CaWorker {
     }
 }
 
-/// One text for whatever is wrong with a token: the true reason is in the audit log, and is nobody's business outside.
+/// Converts a rejected join into a fault. All token errors share one message: only the audit log reveals the reason.
 fn join_fault(refusal: &JoinRefusal) -> Fault {
     match refusal {
         JoinRefusal::Unknown | JoinRefusal::Expired | JoinRefusal::Used | JoinRefusal::OtherRole(_) => {
@@ -567,7 +567,7 @@ fn join_fault(refusal: &JoinRefusal) -> Fault {
             )
         }
         JoinRefusal::Request(_) => Fault::new(FaultCode::InvalidParams, refusal.to_string()),
-        JoinRefusal::Authority(error) => cannot(error),
+        JoinRefusal::Authority(error) => retryable_fault(error),
     }
 }
 
@@ -581,21 +581,21 @@ pub(super) fn renew_fault(refusal: &RenewRefusal) -> Fault {
         RenewRefusal::TooOften { within } => Fault::new(FaultCode::RateLimited, refusal.to_string())
             .retry_after_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)),
         RenewRefusal::Request(_) => Fault::new(FaultCode::InvalidParams, refusal.to_string()),
-        RenewRefusal::Authority(error) => cannot(error),
+        RenewRefusal::Authority(error) => retryable_fault(error),
     }
 }
 
-/// What an operator has asked for, and did not get. It may be a name that cannot be used.
-fn order_fault(error: &AuthorityError) -> Fault {
+/// Converts the failure of an operator's command, such as an invalid name, into a fault.
+fn command_fault(error: &AuthorityError) -> Fault {
     match error {
         error if error.is_held() => Fault::new(FaultCode::InvalidRequest, CA_HELD),
-        AuthorityError::File { .. } | AuthorityError::Busy(_) => cannot(error),
+        AuthorityError::File { .. } | AuthorityError::Busy(_) => retryable_fault(error),
         error => Fault::new(FaultCode::InvalidParams, error.to_string()),
     }
 }
 
-/// A full disk, say: told here in full, and to the caller that another attempt can help.
-fn cannot(error: &AuthorityError) -> Fault {
+/// Logs a CA failure, such as a full disk, and returns a retryable fault without the details.
+fn retryable_fault(error: &AuthorityError) -> Fault {
     if let AuthorityError::Busy(_) = error {
         return busy();
     }

@@ -1,4 +1,4 @@
-//! The methods that keep a cluster's CA alive on more than one machine: `certs.host`, `certs.replace` and `trust.merge`.
+//! The methods that replicate the CA across machines: `certs.host`, `certs.replace` and `trust.merge`.
 
 use std::{io, sync::Arc, time::SystemTime};
 
@@ -22,7 +22,7 @@ const LOCKED: &str = "the key is encrypted: name a readable file with its passph
 /// The result of `certs.host`: the CA is stored.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HostAdded {
-    /// Why the member cannot sign with it.
+    /// Why the member cannot sign with the stored CA.
     #[serde(default)]
     pub problem: Option<String>,
 }
@@ -67,7 +67,8 @@ fn install(
     Ok(ca)
 }
 
-/// A member that joined by files would pass for the founder once it has a CA, and hold the upstreams' budgets twice.
+/// Marks a member that was enrolled by copying files as joined. With a CA it would otherwise count as the founder, and
+/// duplicate the upstream budgets.
 fn mark_joined(config: &Config) -> io::Result<()> {
     let joined = state_directory(config).join(JOINED_FILE);
     if disk::is_there(&config.data_dir().join(AUTHORITY_DIRECTORY))? || disk::is_there(&joined)? {

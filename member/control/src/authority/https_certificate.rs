@@ -1,4 +1,4 @@
-//! HTTPS: where the gateway's certificate comes from, and how it is opened at the start. [`manager`] keeps it up to date.
+//! Loads the gateway's HTTPS certificate at startup. [`manager`] keeps it up to date.
 
 mod files;
 pub mod manager;
@@ -21,17 +21,17 @@ use crate::error::{FailureKind, MemberError, OrFail as _};
 use files::{CertificateFiles, FileWatch};
 use renewal_plan::RenewalPlan;
 
-/// Below the data directory: the certificate for HTTPS that the cluster's authority issued.
+/// Holds the HTTPS certificate issued by the cluster's CA. Relative to the data directory.
 const DIRECTORY: &str = "web";
 
-/// The gateway's certificate, before anybody keeps it up to date.
+/// The gateway's certificate and its source, to be handed to the manager.
 pub struct HttpsCertificate {
     pub tls: Arc<WebTls>,
-    shown: Option<CertifiedKey>,
+    certified: Option<CertifiedKey>,
     source: Source,
 }
 
-/// A certificate with its key, as clients are shown it.
+/// A certificate chain and its private key.
 struct CertifiedKey {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -43,50 +43,54 @@ enum Source {
     Cluster { plan: Box<RenewalPlan>, certificate: Option<Arc<WebCertificate>> },
 }
 
-/// Prepares HTTPS as the settings say; `None` when there is none.
+/// Prepares HTTPS as configured. Returns `None` if it is off.
 ///
 /// # Errors
-/// The files cannot be used; or others can read the key that was kept of the cluster's certificate.
+/// The configured files cannot be used, or other users can read the stored key of the cluster-issued certificate.
 pub fn open(config: &Config, credentials: &Credentials) -> Result<Option<HttpsCertificate>, MemberError> {
-    let (shown, source) = match config.gateway.tls {
+    let (certified, source) = match config.gateway.tls {
         Tls::Off => return Ok(None),
         Tls::Files => {
             let pair = CertificateFiles::of(config);
-            let (look, read) = pair.look_and_read();
+            let (stamps, read) = pair.stat_and_read();
             let (chain, key) = read.or_fail(
                 FailureKind::Config,
                 "HTTPS cannot be served",
                 "name a certificate and its key in gateway.tls_certificate and gateway.tls_key",
             )?;
-            let shown = CertifiedKey { chain, key };
-            let mut watched = FileWatch::new(pair, look);
-            watched.shows(shown.life());
-            (Some(shown), Source::Files(watched))
+            let certified = CertifiedKey { chain, key };
+            let mut watched = FileWatch::new(pair, stamps);
+            watched.set_validity(certified.validity());
+            (Some(certified), Source::Files(watched))
         }
         Tls::Cluster => {
             let directory = config.data_dir().join(DIRECTORY);
-            let kept = WebCertificate::load(&directory).or_fail(
+            let stored = WebCertificate::load(&directory).or_fail(
                 FailureKind::Config,
                 "the HTTPS certificate cannot be used",
                 format!("remove {}: a new one is then requested", directory.display()),
             )?;
             let now = credentials.clock().now();
-            let kept = kept.filter(|kept| now < kept.life().not_after);
-            let present = kept.as_ref().map(|kept| (kept.names().iter().cloned().collect(), kept.life()));
-            let plan = Box::new(RenewalPlan::new(present, rand::random(), Instant::now()));
-            (kept.as_ref().map(CertifiedKey::of), Source::Cluster { plan, certificate: kept.map(Arc::new) })
+            let stored = stored.filter(|stored| now < stored.life().not_after);
+            let current =
+                stored.as_ref().map(|stored| (stored.names().iter().cloned().collect(), stored.life()));
+            let plan = Box::new(RenewalPlan::new(current, rand::random(), Instant::now()));
+            (
+                stored.as_ref().map(CertifiedKey::of),
+                Source::Cluster { plan, certificate: stored.map(Arc::new) },
+            )
         }
     };
-    let tls = match &shown {
-        Some(shown) => {
+    let tls = match &certified {
+        Some(certified) => {
             let identity = credentials.identity();
-            let (chain, key) = shown.pair();
+            let (chain, key) = certified.pair();
             WebTls::new(chain, key, Some((identity.trust(), credentials.clock())))
         }
         None => WebTls::pending(),
     };
     let tls = tls.or_fail(FailureKind::Config, "HTTPS cannot be served", "")?;
-    Ok(Some(HttpsCertificate { tls: Arc::new(tls), shown, source }))
+    Ok(Some(HttpsCertificate { tls: Arc::new(tls), certified, source }))
 }
 
 impl CertifiedKey {
@@ -94,8 +98,8 @@ impl CertifiedKey {
         Self { chain: certificate.chain(), key: certificate.key() }
     }
 
-    /// From when to when the first of the chain is good.
-    fn life(&self) -> Option<Renewal> {
+    /// Returns the validity period of the leaf certificate.
+    fn validity(&self) -> Option<Renewal> {
         let first = CertificateSummary::of_der(self.chain.first()?).ok()?;
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         Some(Renewal { not_before: at(first.not_before), not_after: at(first.not_after) })
@@ -113,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// A machine of a cluster, with its own certificate as what HTTPS is served with.
+    /// Creates a member that serves HTTPS with its own identity certificate.
     fn machine(home: &std::path::Path) -> (Credentials, Config) {
         let now = wall_clock();
         let (identity, _) =
@@ -132,7 +136,7 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let (credentials, mut config) = machine(home.path());
         let web = open(&config, &credentials).expect("they fit").expect("there is HTTPS");
-        assert!(web.shown.is_some());
+        assert!(web.certified.is_some());
         config.gateway.tls = Tls::Off;
         assert!(open(&config, &credentials).expect("nothing is read").is_none());
     }
@@ -155,7 +159,7 @@ mod tests {
         let (credentials, mut config) = machine(home.path());
         config.gateway.tls = Tls::Cluster;
         let web = open(&config, &credentials).expect("nothing is needed").expect("there is HTTPS");
-        assert!(web.shown.is_none());
+        assert!(web.certified.is_none());
         let Source::Cluster { plan, .. } = web.source else { panic!("of the cluster") };
         let wanted = names::wanted(&config, std::net::Ipv4Addr::LOCALHOST.into());
         assert!(plan.is_due(&wanted, credentials.clock().now(), Instant::now()));

@@ -11,10 +11,10 @@ use zeroize::Zeroizing;
 use super::{ca_worker::CaHandle, passphrase_guard::PassphraseGuard};
 use crate::cluster::address::dialable;
 
-/// Longest name of a person, in bytes.
+/// Maximum length of a user name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Serves one call. `ca` is there on a CA host.
+/// Serves one call. `ca` is set on a CA host.
 pub fn serve(
     call: Incoming,
     local: Arc<MemberState>,
@@ -30,7 +30,7 @@ pub fn serve(
     }))
 }
 
-/// Makes a code for a command on this machine, or for an admin.
+/// Creates a login code for a local command or an admin.
 async fn create(
     peer: &PeerIdentity,
     params: &[u8],
@@ -38,7 +38,7 @@ async fn create(
     gateway: Option<&GatewayRpc>,
     guard: &PassphraseGuard,
 ) -> Result<LoginResponse, Fault> {
-    // On a CA host a session creates keys, which the stolen certificate of another member must not be able to.
+    // A session on a CA host can create keys, which must not be possible with another member's stolen certificate.
     if peer.node != local.node && peer.role != Role::Admin {
         let text =
             format!("a login is created only by `lineside login` on {} itself, or by an admin", local.name);
@@ -57,7 +57,7 @@ async fn create(
     }
     let http = local.http.unwrap_or_else(|| dialable(gateway.shared().config().http));
     let is_locked = guard.is_locked().await;
-    // An unencrypted key opens with any text, which must not count once it gets a passphrase.
+    // Any passphrase opens an unencrypted key, and must not count as verified if the key is encrypted later.
     let passphrase = passphrase.map(Zeroizing::new).filter(|_| is_locked);
     let has_passphrase = passphrase.is_some();
     if let Some(passphrase) = passphrase {

@@ -1,5 +1,5 @@
-//! Certificates: the cluster's authority where its key is here, this member's own, and those of HTTPS. Also the logins
-//! and API keys that operators get through this member's gateway.
+//! Certificates: the local CA, this member's identity, and HTTPS. Also the logins and API keys that operators obtain
+//! through this member's gateway.
 
 pub mod ca_key;
 pub mod ca_worker;

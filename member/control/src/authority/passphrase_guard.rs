@@ -1,6 +1,7 @@
-//! Notices a passphrase that the CA key got while this member runs with the key in memory.
+//! Detects that the CA key was encrypted while this member holds it in memory.
 //!
-//! Whoever can run `lineside login` but does not know the passphrase must not get a lasting API key through the member.
+//! A user who can run `lineside login` but lacks the passphrase must not obtain a long-lived API key through the
+//! member.
 
 use std::path::PathBuf;
 
@@ -12,7 +13,7 @@ use zeroize::Zeroizing;
 
 #[derive(Clone, Default)]
 pub struct PassphraseGuard {
-    /// That of the CA key. `None` if the member has a passphrase file, which such a user can read as well.
+    /// The CA directory. `None` if the member has a passphrase file, which a local user could read anyway.
     directory: Option<PathBuf>,
     files: FileWorker,
 }
@@ -24,15 +25,17 @@ impl PassphraseGuard {
         Self { directory, files: FileWorker::default() }
     }
 
-    /// Whether a login needs the passphrase to create a lasting key. A key that cannot be read counts as encrypted.
+    /// Whether a login needs the passphrase to create a long-lived API key. An unreadable CA key counts as encrypted.
     pub async fn is_locked(&self) -> bool {
         let Some(directory) = self.directory.clone() else { return false };
         let read = move || Authority::is_locked(&directory).map_err(|error| error.to_string());
         self.files.run(read).await.unwrap_or(true)
     }
 
+    /// Verifies a passphrase.
+    ///
     /// # Errors
-    /// The CA key does not open with this passphrase.
+    /// The passphrase does not decrypt the CA key.
     pub(crate) async fn check(&self, passphrase: Zeroizing<String>) -> Result<(), Fault> {
         let Some(directory) = self.directory.clone() else { return Ok(()) };
         let unlock =

@@ -1,4 +1,4 @@
-//! Gives a restored data directory a new identity under its old name, and has the old identity revoked.
+//! Gives a restored data directory a new identity under its old name, and revokes the old identity.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -26,7 +26,7 @@ pub struct ReplaceOptions<'a> {
     pub token: Option<&'a Token>,
     /// The passphrase of the restored CA's key, if that is encrypted and there is no token.
     pub ca_passphrase: Option<&'a str>,
-    /// Whether the operator says that no other member has survived.
+    /// Whether the operator has declared that no other member survives.
     pub no_survivors: bool,
 }
 
@@ -40,19 +40,19 @@ pub struct Replaced {
     pub revocation: OldIdentity,
 }
 
-/// What has become of the old identity.
+/// The revocation status of the old identity.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OldIdentity {
     Revoked,
-    /// The restored CA is held, and revokes it when its member has met another one.
+    /// The restored CA is held, and revokes the identity once this member contacts a peer.
     RevokedOnContact,
-    /// No CA host has revoked it, for this reason.
+    /// No CA host has revoked the identity, for the given reason.
     NotRevoked(String),
 }
 
 impl Replaced {
-    /// Says what has become of the old identity, and what is left to do.
+    /// Describes the status of the old identity, and any remaining steps.
     #[must_use]
     pub fn describe(&self) -> String {
         let old = self.old_node;
@@ -161,8 +161,8 @@ async fn join(
     clock: Clock,
 ) -> Result<(Issued, OldIdentity), MemberError> {
     let issued = Box::pin(enrol(token, old.role(), name)).await.map_err(|failure| {
-        let is_silent = matches!(failure, EnrolFailure::NoAnswer { .. });
-        let kind = if is_silent { FailureKind::Unreachable } else { FailureKind::Failed };
+        let is_unreachable = matches!(failure, EnrolFailure::NoAnswer { .. });
+        let kind = if is_unreachable { FailureKind::Unreachable } else { FailureKind::Failed };
         MemberError::new(kind, NO_IDENTITY, failure, "")
     })?;
     let new = Identity::of(&issued).or_fail(FailureKind::Failed, NO_IDENTITY, "")?;
@@ -181,7 +181,7 @@ async fn join(
     Ok((issued, revoked.map_or_else(OldIdentity::NotRevoked, |()| OldIdentity::Revoked)))
 }
 
-/// Has a CA host revoke the old identity, whose key proves that the new one may ask for it.
+/// Requests the revocation of the old identity from a CA host. A signature by the old key authorises the request.
 async fn revoke(token: &Token, old: &Identity, new: Credentials) -> Result<(), String> {
     let proof = old.replacement_proof(new.identity().node()).ok_or("its key cannot sign")?;
     let client =
@@ -195,8 +195,8 @@ async fn revoke(token: &Token, old: &Identity, new: Credentials) -> Result<(), S
             && row.node != old.node()
             && row.state.parse().is_ok_and(Standing::is_present)
         {
-            let asked = client.ask_member::<_, Empty>(row.node, roles::CERTS_REPLACE, &proof).await;
-            outcome = asked.map(drop).map_err(|error| error.to_string());
+            let response = client.ask_member::<_, Empty>(row.node, roles::CERTS_REPLACE, &proof).await;
+            outcome = response.map(drop).map_err(|error| error.to_string());
         }
     }
     client.close().await;
@@ -218,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    /// The data directory of a founder that has admitted so many members.
+    /// Creates the data directory of a founder that has admitted `members` members.
     fn founder(members: usize) -> (tempfile::TempDir, Identity) {
         let home = tempfile::tempdir().unwrap();
         let (old, _) = Identity::ensure(home.path(), "press", Role::Node, true, wall_clock()).unwrap();
@@ -243,8 +243,8 @@ mod tests {
             assert_ne!(new.node(), old.node());
             let ca = authority(data.path());
             let list = Trust::own(&ca.trust().unwrap()).unwrap();
-            let told = replaced.revocation == OldIdentity::Revoked;
-            assert_eq!([told, list.has_revoked(old.node()), !ca.is_held()], [is_revoked; 3]);
+            let reported = replaced.revocation == OldIdentity::Revoked;
+            assert_eq!([reported, list.has_revoked(old.node()), !ca.is_held()], [is_revoked; 3]);
             assert_eq!(new.trust().stamp(), list.stamp());
         }
     }

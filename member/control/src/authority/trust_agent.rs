@@ -1,5 +1,5 @@
-//! The trust agent of this member: what it sees of the cluster, where it keeps certificate and trust list, and who
-//! hears of them. What is to be done, and when, is in `lineside-trust`.
+//! Connects the trust agent to this member's cluster view, storage and announced state. The agent's logic is in
+//! `lineside-trust`.
 
 use std::{io, path::PathBuf, sync::Arc, time::SystemTime};
 
@@ -95,12 +95,12 @@ impl LocalAuthority for CaHandle {
     }
 }
 
-/// Where a member keeps what its agent writes.
+/// The trust agent's storage on a member.
 #[derive(Debug)]
 pub struct MemberStore {
     /// The identity's directory.
     pub identity: PathBuf,
-    /// Of the state, with the time.
+    /// The state directory, which holds the last recorded time.
     pub state: PathBuf,
 }
 
@@ -111,7 +111,7 @@ impl MemberStore {
 }
 
 impl Store for MemberStore {
-    /// A member's directory is taken by one process.
+    /// Always `None`, because only one process can use a member's data directory.
     fn renewed_by_another(&self, _present: &Identity) -> Option<Identity> {
         None
     }

@@ -8,7 +8,7 @@ use std::sync::{
 use lineside_certs::Credentials;
 use lineside_gateway::TrustReport;
 
-/// What is counted for the metrics.
+/// Counters of certificate renewals.
 pub struct TrustMetrics {
     credentials: Credentials,
     renewed: AtomicU64,
@@ -20,7 +20,7 @@ impl TrustMetrics {
         Arc::new(Self { credentials, renewed: AtomicU64::new(0), failed: AtomicU64::new(0) })
     }
 
-    /// Counts a renewal, or an attempt.
+    /// Counts a successful or failed renewal.
     pub fn count(&self, is_renewed: bool) {
         let counter = if is_renewed { &self.renewed } else { &self.failed };
         counter.fetch_add(1, Ordering::Relaxed);

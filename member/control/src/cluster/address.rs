@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use self::choice::{Choice, Interface, PeerCounts};
 pub use self::system::{cards_for, has_carrier};
 
-/// Addresses that are told to a machine that is to reach this member: it tries them in turn, and a line that a person
-/// carries must not wrap for ever.
+/// Maximum number of addresses in a join token. They are tried in turn, and the token must stay short enough to copy.
 const REACHABLE_MAX: usize = 4;
 
-/// The addresses at which other machines reach a member with these settings: the advertised one first, then those of
-/// the other usable interfaces. Loopback only where it listens there alone; none without a network, and none while the
-/// port is not known.
+/// Returns the addresses at which other machines can reach a member with these settings.
+///
+/// The advertised address comes first, then those of the other usable interfaces. Loopback is included only if the
+/// member listens there alone. The list is empty without a network, or while the port is unknown.
 pub fn reachable(config: &Config) -> Vec<SocketAddr> {
     let sockets = Sockets::of(config, config.member.listen, None);
-    sockets.reachable(&Choice::default().look(&sockets.interfaces(), &PeerCounts::new()))
+    sockets.reachable(&Choice::default().update(&sockets.interfaces(), &PeerCounts::new()))
 }
 
-/// What a member's sockets are bound to, and the address that its settings name.
+/// A member's bound addresses, and its configured advertised address.
 ///
-/// `offered` in its methods are the machine's addresses, the best first.
+/// The methods take the machine's addresses as `offered`, best first.
 #[derive(Clone, Copy, Debug)]
 pub struct Sockets {
     pub advertise: Option<SocketAddr>,
@@ -42,8 +42,8 @@ impl Sockets {
         Self { advertise: config.member.advertise, members, http, virtual_ip: config.gateway.virtual_ip }
     }
 
-    /// Returns whether the member chooses its address: it is neither set nor bound to.
-    pub(crate) const fn chooses(&self) -> bool {
+    /// Returns whether the address is chosen automatically, because none is configured or bound explicitly.
+    pub(crate) const fn is_automatic(&self) -> bool {
         self.advertise.is_none() && self.members.ip().is_unspecified()
     }
 
@@ -63,11 +63,11 @@ impl Sockets {
     /// Writes the addresses into a member's state.
     pub fn describe(&self, state: &mut MemberState, offered: &[IpAddr]) {
         state.address = self.announced(offered).unwrap_or_else(|| dialable(self.members));
-        // An address that is set is the operator's choice of network.
+        // A configured address is the operator's choice of network, so no others are offered.
         let further = self.listening(offered).into_iter().take(MEMBER_ADDRESSES_MAX).skip(1);
-        state.addresses = further.filter(|_| self.chooses()).collect();
+        state.addresses = further.filter(|_| self.is_automatic()).collect();
         state.http = self.http.map(|bound| {
-            // Clients are told the address that members are, unless those only meet on this machine.
+            // Clients get the same address as members, unless that is loopback.
             let ips = std::iter::once(state.address.ip()).filter(|ip| !ip.is_loopback());
             let mut ips = ips.chain(offered.iter().copied()).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
             match ips.next().filter(|_| bound.ip().is_unspecified()) {
@@ -98,7 +98,7 @@ impl Sockets {
     }
 }
 
-/// The same address as a program on this machine dials it.
+/// Replaces an unspecified IP with loopback, so that a local program can dial the address.
 pub(crate) fn dialable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -108,31 +108,31 @@ pub(crate) fn dialable(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// What a running member writes for the commands on its machine.
+/// The file through which local commands find a running member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressFile {
-    /// Its process id.
+    /// The member's process id.
     pub pid: u32,
-    /// Its id in the cluster.
+    /// The member's id.
     pub node: NodeId,
-    /// Where it listens for members and clients (UDP).
+    /// The UDP address for members and clients.
     pub members: SocketAddr,
-    /// Where it serves HTTP.
+    /// The HTTP address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
-    /// Where it serves gRPC alone.
+    /// The address of the dedicated gRPC listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<SocketAddr>,
-    /// Where other machines reach it: what a join token made here carries.
+    /// The addresses for other machines, which go into join tokens created here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reachable: Vec<SocketAddr>,
-    /// Its model repository, which a flag may have named.
+    /// The model repository, which may have been set by a flag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub models: Option<std::path::PathBuf>,
 }
 
 impl AddressFile {
-    /// Of this process, whose sockets are bound to these addresses.
+    /// Describes this process and its bound sockets.
     pub fn new(
         config: &Config,
         node: NodeId,
@@ -171,8 +171,8 @@ mod tests {
         Sockets { advertise: advertise.map(address), ..unset }
     }
 
-    /// The addresses for members, then that for HTTP.
-    fn told(sockets: Sockets, offered: &[IpAddr]) -> Vec<String> {
+    /// Returns the announced mesh addresses, followed by the HTTP address.
+    fn advertised(sockets: Sockets, offered: &[IpAddr]) -> Vec<String> {
         let mut state = MemberState::new(NodeId::from_bytes([1; 16]), Role::Node, sockets.members);
         sockets.describe(&mut state, offered);
         state.all_addresses().chain(state.http).map(|address| address.to_string()).collect()
@@ -181,20 +181,20 @@ mod tests {
     #[test]
     fn members_are_offered_every_address_and_clients_the_announced_one() {
         let any = sockets(None, "0.0.0.0:7443", "0.0.0.0:8080");
-        assert_eq!(told(any, &OFFERED), ["10.0.0.7:7443", "192.168.1.7:7443", "10.0.0.7:8080"]);
-        assert_eq!(told(any, &[]), ["127.0.0.1:7443", "127.0.0.1:8080"], "a machine without a network");
+        assert_eq!(advertised(any, &OFFERED), ["10.0.0.7:7443", "192.168.1.7:7443", "10.0.0.7:8080"]);
+        assert_eq!(advertised(any, &[]), ["127.0.0.1:7443", "127.0.0.1:8080"], "a machine without a network");
     }
 
     #[test]
     fn an_address_that_is_set_or_bound_to_wins_for_members_and_clients() {
         let set = sockets(Some("192.0.2.7:0"), "0.0.0.0:50123", "0.0.0.0:8080");
-        assert_eq!(told(set, &OFFERED), ["192.0.2.7:50123", "192.0.2.7:8080"]);
+        assert_eq!(advertised(set, &OFFERED), ["192.0.2.7:50123", "192.0.2.7:8080"]);
         let bound = sockets(None, "192.168.1.7:7443", "0.0.0.0:8080");
-        assert_eq!(told(bound, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
+        assert_eq!(advertised(bound, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
         let local_members = sockets(None, "127.0.0.1:7443", "0.0.0.0:8080");
-        assert_eq!(told(local_members, &OFFERED), ["127.0.0.1:7443", "10.0.0.7:8080"]);
+        assert_eq!(advertised(local_members, &OFFERED), ["127.0.0.1:7443", "10.0.0.7:8080"]);
         let local_http = sockets(Some("[fd00::7]:7443"), "[::]:7443", "127.0.0.1:8080");
-        assert_eq!(told(local_http, &OFFERED), ["[fd00::7]:7443", "127.0.0.1:8080"]);
+        assert_eq!(advertised(local_http, &OFFERED), ["[fd00::7]:7443", "127.0.0.1:8080"]);
     }
 
     #[test]

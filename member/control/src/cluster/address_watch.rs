@@ -1,5 +1,7 @@
-//! Follows the machine's interfaces and the paths to its peers: a new address by DHCP, a card that comes up late, an
-//! announced address that nobody reaches. Peers and the commands on this machine are told without a restart.
+//! Tracks the machine's interfaces and the paths to its peers.
+//!
+//! Handles a new DHCP address, an interface that comes up late, and an announced address that no peer can reach. Peers
+//! and local commands are updated without a restart.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,26 +29,26 @@ use super::{
 };
 use crate::data_dir::DataDirLock;
 
-/// How often the interfaces are looked at: a few system calls, and others wait for a member that moved.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Short, because a poll takes only a few system calls, and peers wait for a member whose address has changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two tests of one address that would be better than the one in use.
-const TEST_EVERY: Duration = Duration::from_secs(20);
+/// Interval between probes of an address that would be better than the one in use.
+const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Most tests in one look. Each may be a handshake.
-const TESTS_MAX: usize = 32;
+/// Maximum number of probes per poll. Each may take a handshake.
+const PROBES_MAX: usize = 32;
 
-/// The choice of this member's addresses, from its start on.
+/// The state of this member's address selection.
 pub struct OwnAddresses {
     choice: Choice,
     book: AddressBook,
     path: PathBuf,
-    /// What the file holds.
+    /// The file's current contents.
     saved: SavedAddresses,
 }
 
 impl OwnAddresses {
-    /// Reads what worked in the last run.
+    /// Loads the known-good addresses of the previous run.
     pub fn open(state_directory: &std::path::Path) -> Self {
         let path = state_directory.join(saved::FILE);
         let saved = SavedAddresses::read(&path);
@@ -63,10 +65,11 @@ impl OwnAddresses {
     /// Writes the first addresses into the member's state, and returns those for a join token.
     pub fn begin(&mut self, local: &LocalMember, sockets: Sockets, seeds: &[SocketAddr]) -> Vec<SocketAddr> {
         let interfaces = sockets.interfaces();
-        // In a first run, the way to the seeds is all there is to go by. A token names several addresses of one member.
+        // On a first run, the routes to the seeds are the only evidence. Each counts once, because a token lists
+        // several addresses of one member.
         let seeds = seeds.iter().filter(|_| self.choice.proven().is_none());
         let peers = seeds.filter_map(|seed| Some((path_to(seed.ip(), None)?, 1))).collect();
-        let offered = self.choice.look(&interfaces, &peers);
+        let offered = self.choice.update(&interfaces, &peers);
         if sockets.announced(&offered).is_none() {
             tracing::warn!(
                 "no network interface has an address: other machines cannot reach this member until one has"
@@ -85,27 +88,27 @@ pub struct AddressWatch {
     pub local: Arc<LocalMember>,
     pub mesh: Mesh,
     pub discovery: Discovery,
-    /// Weak: its end is the member's end, and not this one's.
+    /// Weak, so that this task does not keep the directory locked after shutdown.
     pub data_dir: Weak<DataDirLock>,
-    /// What was written there last.
+    /// The address file as last written.
     pub published: AddressFile,
 }
 
 impl AddressWatch {
-    /// Looks until it is aborted.
+    /// Polls until it is aborted.
     pub async fn follow(mut self) -> &'static str {
         let files = FileWorker::default();
         let mut tested = BTreeMap::new();
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let interfaces = self.sockets.interfaces();
             self.test_addresses(&interfaces, &mut tested).await;
-            let offered = self.own.choice.look(&interfaces, &self.peer_counts(&interfaces));
+            let offered = self.own.choice.update(&interfaces, &self.peer_counts(&interfaces));
             // Without any network there is nothing better to announce than before.
             if !offered.is_empty() {
-                self.tell_peers(&offered);
+                self.announce(&offered);
             }
-            self.tell_commands(&files, &offered).await;
+            self.update_address_file(&files, &offered).await;
             self.save(&files, interfaces.len() > 1).await;
         }
     }
@@ -117,13 +120,13 @@ impl AddressWatch {
         tested: &mut BTreeMap<(NodeId, SocketAddr), Instant>,
     ) {
         let view = Arc::clone(&self.discovery.view().borrow());
-        let is_second_best = self.sockets.chooses() && self.own.choice.is_second_best(interfaces);
+        let is_second_best = self.sockets.is_automatic() && self.own.choice.is_second_best(interfaces);
         let better = preferred(interfaces).filter(|_| is_second_best).map(|interface| interface.ip);
         let now = Instant::now();
-        tested.retain(|_, at| now < *at + TEST_EVERY);
+        tested.retain(|_, at| now < *at + PROBE_INTERVAL);
         let mut due = Vec::new();
         let peers = view.active().filter(|member| member.node != view.own);
-        // The state of an earlier epoch would take back what a greeting has brought.
+        // State from an earlier epoch would overwrite the addresses learned from a greeting.
         for peer in peers.filter_map(|peer| peer.state.as_ref().filter(|state| state.epoch == peer.epoch)) {
             self.own.book.learn(peer);
             let is_wanted = |address: &SocketAddr| {
@@ -134,14 +137,14 @@ impl AddressWatch {
                 peer.all_addresses().filter(|address| !tested.contains_key(&(peer.node, *address)));
             due.extend(untested.filter(is_wanted).map(|address| Destination { node: peer.node, address }));
         }
-        due.truncate(TESTS_MAX);
+        due.truncate(PROBES_MAX);
         tested.extend(due.iter().map(|to| ((to.node, to.address), now)));
         join_all(due.into_iter().map(|to| self.mesh.test_address(to))).await;
     }
 
     fn peer_counts(&self, interfaces: &[Interface]) -> PeerCounts {
         let mut counts = PeerCounts::new();
-        if interfaces.is_empty() || !self.sockets.chooses() {
+        if interfaces.is_empty() || !self.sockets.is_automatic() {
             return counts;
         }
         let paths = self.mesh.paths().into_iter();
@@ -153,12 +156,12 @@ impl AddressWatch {
         counts
     }
 
-    fn tell_peers(&self, offered: &[IpAddr]) {
+    fn announce(&self, offered: &[IpAddr]) {
         let was = self.local.state();
         let mut addresses = MemberState::new(was.node, was.role, was.address);
         self.sockets.describe(&mut addresses, offered);
         let MemberState { address, addresses, http, .. } = addresses;
-        // The usual case, without the copy of the whole state that a change takes.
+        // Fast path: an update would clone the whole state.
         if (address, &addresses, http) == (was.address, &was.addresses, was.http) {
             return;
         }
@@ -175,8 +178,8 @@ impl AddressWatch {
         }
     }
 
-    /// A token that is made here from now on leads here.
-    async fn tell_commands(&mut self, files: &FileWorker, offered: &[IpAddr]) {
+    /// Updates the address file, so that new join tokens carry the current addresses.
+    async fn update_address_file(&mut self, files: &FileWorker, offered: &[IpAddr]) {
         let reachable = self.sockets.reachable(offered);
         let Some(data_dir) = self.data_dir.upgrade() else { return };
         if reachable == self.published.reachable {
@@ -208,8 +211,8 @@ impl AddressWatch {
     }
 }
 
-/// Returns the own address on the path to a peer; `None` for a peer on this machine, which reaches every one. `local` is
-/// where the peer's packets arrive, if that is known.
+/// Returns the local address on the path to a peer, or `None` for a peer on this machine, which reaches all of them.
+/// `local` is where the peer's packets arrive, if known.
 fn path_to(peer: IpAddr, local: Option<IpAddr>) -> Option<IpAddr> {
     let source = system::source_for(peer);
     if source == Some(peer) || peer.is_loopback() { None } else { local.or(source) }

@@ -1,4 +1,4 @@
-//! Tells gossip what changes on this member: its load, its models, its epoch.
+//! Announces changes in this member's load, models and epoch by gossip.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,17 +8,17 @@ use tokio::time::{Instant, sleep};
 
 use super::local_member::LocalMember;
 
-/// How often gossip is told a load that changed; answers carry it too, at once.
-const LOAD_EVERY: Duration = Duration::from_millis(100);
+/// How often a changed load is announced. Responses also carry the load, without delay.
+const LOAD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shortest time between two lists of models, for each model on them: at every change the others fetch the whole list, of
-/// half a kilobyte a model, while a node that starts loads one after the other.
-const LIST_EVERY_PER_MODEL: Duration = Duration::from_millis(2);
+/// Minimum interval between model list updates, per model. Peers fetch the whole list, at half a kilobyte per model, on
+/// every change, and a starting node loads its models one by one.
+const LIST_INTERVAL_PER_MODEL: Duration = Duration::from_millis(2);
 
-/// How often a gateway looks whether it has another epoch.
-const EPOCH_EVERY: Duration = Duration::from_millis(100);
+/// How often a gateway checks for a new epoch.
+const EPOCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Keeps what this process says of itself true, until it is aborted.
+/// Keeps this member's announced state up to date, until it is aborted.
 pub async fn announce_changes(
     local: Arc<LocalMember>,
     node: Option<Node>,
@@ -29,18 +29,18 @@ pub async fn announce_changes(
         local.set_loaded();
         loop {
             follow_epoch(&local, &discovery);
-            sleep(EPOCH_EVERY).await;
+            sleep(EPOCH_INTERVAL).await;
         }
     };
     let mut changed = node.changed();
-    let mut told = false;
+    let mut announced_ready = false;
     let mut seen = None;
     let mut next_list = Instant::now();
     loop {
-        // First: what the models are told to be must be at least as new.
+        // Read readiness first, so that the announced model list is at least as recent.
         let is_ready = node.ready();
         let version = *changed.borrow_and_update();
-        let is_due = next_list <= Instant::now() || (is_ready && !told);
+        let is_due = next_list <= Instant::now() || (is_ready && !announced_ready);
         let is_new = is_due && seen.replace(version) != Some(version);
         let next = local.change(|state| {
             state.epoch = discovery.epoch();
@@ -48,14 +48,14 @@ pub async fn announce_changes(
             if is_new {
                 state.models = node.models();
                 let count = u32::try_from(state.models.len()).unwrap_or(u32::MAX);
-                next_list = Instant::now() + LIST_EVERY_PER_MODEL.saturating_mul(count);
+                next_list = Instant::now() + LIST_INTERVAL_PER_MODEL.saturating_mul(count);
             }
         });
         if let Some(state) = next {
             discovery.own(state);
         }
-        if is_ready && !told {
-            told = true;
+        if is_ready && !announced_ready {
+            announced_ready = true;
             local.set_loaded();
             if node.models().is_empty() {
                 tracing::info!(
@@ -64,13 +64,13 @@ pub async fn announce_changes(
             }
         }
         tokio::select! {
-            () = sleep(LOAD_EVERY) => {}
+            () = sleep(LOAD_INTERVAL) => {}
             Ok(()) = changed.changed() => {}
         }
     }
 }
 
-/// Others may force another epoch on this member, by declaring it down: what it says of itself must be of that epoch.
+/// Updates the announced epoch. Peers can force a new one by declaring this member down.
 fn follow_epoch(local: &LocalMember, discovery: &Discovery) {
     if let Some(state) = local.change(|state| state.epoch = discovery.epoch()) {
         discovery.own(state);

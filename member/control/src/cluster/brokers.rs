@@ -4,10 +4,10 @@ use lineside_brokers::{BrokerConfig, BrokerStatus};
 use lineside_diagnosis::subject;
 use lineside_wire::{Diagnostic, Severity, problem};
 
-/// Longest message, in characters: it can quote a broker or a file name, and travels with the member's state.
+/// Messages are truncated, because they can quote a broker or a file name and are gossiped with the member's state.
 const MESSAGE_CHARS_MAX: usize = 600;
 
-/// Returns the first problem, and how many more there are. It goes where earlier releases read it.
+/// Returns the first problem and a count of the rest, for the field that earlier releases read.
 pub fn first_problem(brokers: &[BrokerStatus]) -> Option<String> {
     let mut problems = brokers.iter().filter_map(problem_of);
     let first = problems.next()?;
@@ -32,7 +32,7 @@ pub fn connecting(configured: &[BrokerConfig], brokers: &[BrokerStatus]) -> Opti
     })
 }
 
-/// Returns the other problems, and all warnings.
+/// Returns all warnings, and all problems except the [`first_problem`].
 pub fn diagnostics(brokers: &[BrokerStatus]) -> Vec<Diagnostic> {
     let problems = brokers.iter().filter_map(problem_of).skip(1).map(|text| (Severity::Problem, text));
     let warnings = brokers

@@ -1,5 +1,5 @@
-//! Looks again at clocks that were far off: a connection stands for days, and has one greeting. And goes by the time on
-//! which most members agree, where this machine's is another.
+//! Remeasures skewed clocks, since a connection lasts for days but has only one greeting. Also adopts the majority's
+//! time if the local clock disagrees.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -14,13 +14,13 @@ use super::{
     local_member::LocalMember,
 };
 
-/// How often: a person who sets a clock right looks whether it was noticed. Costs a small call to each such member.
-const AGAIN_EVERY: Duration = Duration::from_secs(10);
+/// Short, so that an operator who corrects a clock soon sees the effect. Costs a small call per skewed member.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Longest wait for a response; what it takes is far below what counts.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Bounds the measurement error, which stays far below any skew that matters.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until it is aborted.
+/// Remeasures skewed clocks periodically, until it is aborted.
 pub async fn check_again(
     skews: Arc<ClockSkews>,
     clock: Clock,
@@ -29,26 +29,26 @@ pub async fn check_again(
     mesh: Mesh,
 ) -> &'static str {
     loop {
-        sleep(AGAIN_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         let view = Arc::clone(&discovery.view().borrow());
         for node in skews.apart() {
             let Some(member) = view.active().find(|member| member.node == node) else { continue };
             let to = Destination { node, address: member.address };
             let hello = mesh.call(to, Outbound::new(method::HELLO, local.greeting()));
-            // Whoever does not answer is asked again the next time, or greets us when it comes back.
-            let Ok(Ok(reply)) = timeout(ANSWER_WITHIN, hello).await else { continue };
+            // An unresponsive member is measured in the next round, or by its greeting when it returns.
+            let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, hello).await else { continue };
             if let Ok(theirs) = decode_part::<Greeting>(&reply.result) {
-                // Whatever there is to tell was told when it was met.
-                let _told = skews.met(node, theirs.clock_ms, clock_ms());
+                // Any warning was already logged at the first greeting.
+                let _warning = skews.met(node, theirs.clock_ms, clock_ms());
             }
         }
-        follow_most(&skews, &clock, &view);
+        follow_majority(&skews, &clock, &view);
     }
 }
 
-/// Has certificates judged by the time on which most members agree, if the clock of this machine, or a time that it
-/// kept, is far from it. Without that, one wrong quarter of an hour could outlast every restart.
-fn follow_most(skews: &ClockSkews, clock: &Clock, view: &ClusterView) {
+/// Validates certificates against the majority's time, if the local clock or the recorded time is far from it.
+/// Otherwise a briefly wrong clock could leave a recorded time that survives every restart.
+fn follow_majority(skews: &ClockSkews, clock: &Clock, view: &ClusterView) {
     let reachable: BTreeSet<NodeId> = view.active().map(|member| member.node).collect();
     let Some(ahead_ms) = skews.agreed(&reachable) else { return };
     let ahead = Duration::from_millis(ahead_ms.unsigned_abs());
@@ -57,7 +57,7 @@ fn follow_most(skews: &ClockSkews, clock: &Clock, view: &ClusterView) {
     let Some(agreed) = agreed else { return };
     let apart = clock.now().duration_since(agreed).unwrap_or_else(|error| error.duration());
     if apart > CLOCK_APART_MAX {
-        // That a clock is wrong was told when it was met.
+        // The warning about the skew was already logged at the greeting.
         tracing::info!(
             apart_s = apart.as_secs(),
             "local clock disagrees with the majority; validating certificates with the majority's time"

@@ -1,7 +1,7 @@
-//! Clock skew between members: its warning, and the time that most agree on.
+//! Clock skew between members: warnings, and the majority's time.
 //!
-//! Measured at each greeting, and again while one is far off (`clocks`): what a network adds to that is far below what
-//! would matter.
+//! Skew is measured at each greeting, and periodically while it is large (`clock_check`). Network delay is negligible
+//! at this scale.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,113 +14,113 @@ use lineside_wire::{NodeId, wall_clock};
 
 pub use lineside_diagnosis::{CLOCK_APART_MAX, agreed, is_apart};
 
-/// Within how much a clock counts as set right, so that it is told again when it goes wrong again. Less than
-/// [`CLOCK_APART_MAX`]: one that is just that far off would be told at every greeting.
-const CLOCK_RIGHT_MAX: Duration = Duration::from_secs(4 * 60);
+/// Skew up to which a clock counts as corrected, which re-arms its warning. Less than [`CLOCK_APART_MAX`], so that a
+/// clock near that threshold does not cause a warning at every greeting.
+const CORRECTED_SKEW_MAX: Duration = Duration::from_secs(4 * 60);
 
-/// What a person is to be told.
+/// A clock warning for the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkewWarning {
-    /// The clock of this member is so many milliseconds ahead.
+    /// The peer's clock is ahead by this many milliseconds.
     Theirs(i64),
-    /// Most members agree that this machine's clock is wrong: theirs are so many milliseconds ahead.
+    /// The local clock is wrong: most peers are ahead of it by this many milliseconds.
     Ours(i64),
 }
 
-/// The clocks of the members that were met.
+/// The measured clock skew of each peer.
 #[derive(Debug, Default)]
 pub struct ClockSkews(Mutex<Clocks>);
 
 #[derive(Debug, Default)]
 struct Clocks {
-    met: BTreeMap<NodeId, PeerClock>,
+    peers: BTreeMap<NodeId, PeerClock>,
     greetings: u64,
-    told_ours: bool,
-    /// Ours is known to be wrong, and was told at the start: nothing about clocks is news.
+    warned_ours: bool,
+    /// The local clock was reported as wrong at startup, which suppresses further warnings.
     ours_is_wrong: bool,
 }
 
 #[derive(Debug)]
 struct PeerClock {
     ahead_ms: i64,
-    told: bool,
-    /// The number of its last greeting.
+    warned: bool,
+    /// The sequence number of the peer's last greeting.
     greeting: u64,
 }
 
 impl ClockSkews {
-    /// `ours_is_wrong` when people were told already that this machine's clock is wrong: that once is enough.
+    /// Creates an empty table. `ours_is_wrong` suppresses warnings, if the local clock was already reported as wrong.
     pub fn new(ours_is_wrong: bool) -> Self {
         Self(Mutex::new(Clocks { ours_is_wrong, ..Clocks::default() }))
     }
 
-    /// Notes what a member's clock said when ours said `own_ms` (both since 1970); says so when a person has to know.
+    /// Records a peer's `clock_ms` at local time `own_ms`, both Unix times. Returns a warning if one should be logged.
     pub fn met(&self, node: NodeId, clock_ms: u64, own_ms: u64) -> Option<SkewWarning> {
         if clock_ms == 0 {
             return None;
         }
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         let ahead_ms = signed(clock_ms).saturating_sub(signed(own_ms));
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).note(node, ahead_ms)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(node, ahead_ms)
     }
 
-    /// Members whose clocks were far off when we last heard of them.
+    /// Returns the members whose clocks were skewed at the last measurement.
     pub fn apart(&self) -> Vec<NodeId> {
         let clocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        clocks.met.iter().filter(|(_, met)| is_apart(met.ahead_ms)).map(|(node, _)| *node).collect()
+        clocks.peers.iter().filter(|(_, peer)| is_apart(peer.ahead_ms)).map(|(node, _)| *node).collect()
     }
 
-    /// How far the time on which most clocks agree is ahead of this machine's clock, in milliseconds: those of the
-    /// members that can be reached, and this one.
+    /// Returns how far the majority's time is ahead of the local clock, in milliseconds. This member and the
+    /// `reachable` ones vote.
     pub fn agreed(&self, reachable: &BTreeSet<NodeId>) -> Option<i64> {
         let clocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let others =
-            clocks.met.iter().filter(|(node, _)| reachable.contains(node)).map(|(_, met)| met.ahead_ms);
+            clocks.peers.iter().filter(|(node, _)| reachable.contains(node)).map(|(_, peer)| peer.ahead_ms);
         agreed(std::iter::once(0).chain(others).collect())
     }
 
-    /// How far the member's clock was ahead of ours when it was last met, in milliseconds.
+    /// Returns how far the member's clock was ahead of ours at the last measurement, in milliseconds.
     pub fn of(&self, node: NodeId) -> Option<i64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).met.get(&node).map(|met| met.ahead_ms)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).peers.get(&node).map(|peer| peer.ahead_ms)
     }
 }
 
 impl Clocks {
-    fn note(&mut self, node: NodeId, ahead_ms: i64) -> Option<SkewWarning> {
-        // As many as a cluster has members: beyond that, the one that was not met for longest has most likely gone.
-        if self.met.len() == MEMBERS_MAX && !self.met.contains_key(&node) {
-            let oldest = self.met.iter().min_by_key(|(_, met)| met.greeting).map(|(node, _)| *node);
-            oldest.and_then(|oldest| self.met.remove(&oldest));
+    fn record(&mut self, node: NodeId, ahead_ms: i64) -> Option<SkewWarning> {
+        // At the maximum cluster size, evict the least recently seen peer, which has most likely left.
+        if self.peers.len() == MEMBERS_MAX && !self.peers.contains_key(&node) {
+            let oldest = self.peers.iter().min_by_key(|(_, peer)| peer.greeting).map(|(node, _)| *node);
+            oldest.and_then(|oldest| self.peers.remove(&oldest));
         }
         self.greetings += 1;
-        let met = self.met.entry(node).or_insert(PeerClock { ahead_ms, told: false, greeting: 0 });
-        met.ahead_ms = ahead_ms;
-        met.greeting = self.greetings;
-        if is_within(ahead_ms, CLOCK_RIGHT_MAX) {
-            met.told = false;
+        let peer = self.peers.entry(node).or_insert(PeerClock { ahead_ms, warned: false, greeting: 0 });
+        peer.ahead_ms = ahead_ms;
+        peer.greeting = self.greetings;
+        if is_within(ahead_ms, CORRECTED_SKEW_MAX) {
+            peer.warned = false;
         }
         if self.ours_is_wrong {
             return None;
         }
         if let Some(ours) = self.ours() {
-            let first = !std::mem::replace(&mut self.told_ours, true);
+            let first = !std::mem::replace(&mut self.warned_ours, true);
             return first.then_some(SkewWarning::Ours(ours));
         }
-        self.told_ours = false;
-        let met = self.met.get_mut(&node)?;
-        let first = is_apart(ahead_ms) && !std::mem::replace(&mut met.told, true);
+        self.warned_ours = false;
+        let peer = self.peers.get_mut(&node)?;
+        let first = is_apart(ahead_ms) && !std::mem::replace(&mut peer.warned, true);
         first.then_some(SkewWarning::Theirs(ahead_ms))
     }
 
-    /// The middle of what the others say, when most of at least two are on the same side of us, and far.
+    /// Returns the median skew of the majority, if most peers, and at least two, are skewed in the same direction.
     fn ours(&self) -> Option<i64> {
         let mut apart: Vec<i64> =
-            self.met.values().map(|met| met.ahead_ms).filter(|ms| is_apart(*ms)).collect();
+            self.peers.values().map(|peer| peer.ahead_ms).filter(|ms| is_apart(*ms)).collect();
         apart.sort_unstable();
         let ahead = apart.iter().filter(|ms| **ms > 0).count();
         let most = ahead.max(apart.len() - ahead);
         let middle = if ahead == most { apart.len() - most + most / 2 } else { most / 2 };
-        (most >= 2 && self.met.len() < 2 * most).then(|| apart[middle])
+        (most >= 2 && self.peers.len() < 2 * most).then(|| apart[middle])
     }
 }
 
@@ -128,7 +128,7 @@ fn is_within(ahead_ms: i64, most: Duration) -> bool {
     u128::from(ahead_ms.unsigned_abs()) <= most.as_millis()
 }
 
-/// This machine's clock in milliseconds since 1970; never 0, which says nothing.
+/// Returns the local Unix time in milliseconds. Never 0, which means unknown.
 pub fn clock_ms() -> u64 {
     let since = wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1)
@@ -166,8 +166,8 @@ mod tests {
     #[test]
     fn a_clock_that_is_just_so_far_off_is_not_told_at_every_greeting() {
         let skews = ClockSkews::default();
-        let told = (0..100).filter(|n| skews.met(node(1), NOON + 299_990 + (n % 2) * 20, NOON).is_some());
-        assert_eq!(told.count(), 1);
+        let warned = (0..100).filter(|n| skews.met(node(1), NOON + 299_990 + (n % 2) * 20, NOON).is_some());
+        assert_eq!(warned.count(), 1);
     }
 
     #[test]
@@ -220,8 +220,8 @@ mod tests {
             id[..4].copy_from_slice(&n.to_be_bytes());
             skews.met(NodeId::from_bytes(id), NOON, NOON);
         }
-        assert_eq!(skews.0.lock().unwrap().met.len(), MEMBERS_MAX);
-        // Who was met last is known, and told of; the first one is forgotten.
+        assert_eq!(skews.0.lock().unwrap().peers.len(), MEMBERS_MAX);
+        // The oldest peer is evicted. A new one is recorded, and causes a warning.
         assert!(skews.of(NodeId::from_bytes([0; 16])).is_none());
         assert!(skews.met(node(9), NOON + HOUR, NOON).is_some() && skews.of(node(9)).is_some());
     }

@@ -1,14 +1,14 @@
-//! Where gossip and this gateway's own calls contradict each other. Pure: takes what both say and `now`.
+//! Detects contradictions between gossip and this gateway's own calls. Pure.
 //!
-//! Gossip says who may exist; whether a node can be used, this gateway's own calls tell, and they are believed first:
+//! Gossip lists the nodes that may exist. The gateway's calls show whether a node is usable, and take precedence:
 //!
-//! * Gossip says that a node is down that answered us a moment ago: gossip is wrong, or one of its members lies. The
-//!   node is only put last, as a suspect is. As long as it goes on answering it stays; two seconds after its last
-//!   answer gossip is right.
-//! * Gossip says that a node is alive, and our calls to it go on failing: it hangs, or the network between us is
-//!   broken. The balancer has ejected it already; here it is noticed.
+//! * Gossip reports a node as down, but it responded a moment ago: gossip is wrong, or a member is lying. The node is
+//!   treated as a suspect, and so used last, until two seconds after its last response.
+//! * Gossip reports a node as alive, but calls to it keep failing: it hangs, or the network path is broken. The
+//!   balancer has already ejected it, so this is only reported.
 //!
-//! Either is counted once per episode, however long it lasts: a number that grows is a network, or a member, to look at.
+//! Each contradiction counts once per episode, however long it lasts. A growing count points to a faulty network or
+//! member.
 
 use std::{
     collections::BTreeMap,
@@ -18,36 +18,36 @@ use std::{
 use lineside_balancer::PeerStatistics;
 use lineside_wire::{NodeId, Standing};
 
-/// A response is proof of life for so long. Gossip takes longer than this from a member's death to its own verdict, so an
-/// answer from before the death is never taken for one after it.
-pub(crate) const PROOF_FOR: Duration = Duration::from_secs(2);
+/// How long a response proves that a node is alive. Gossip takes longer to declare a dead member down, so a response
+/// from before the failure never contradicts that verdict.
+pub(crate) const LIVENESS_TTL: Duration = Duration::from_secs(2);
 
-/// Calls that fail for less than this are no contradiction: gossip needs a few seconds itself.
-const FAILS_FOR: Duration = Duration::from_secs(10);
+/// How long calls must fail to count as a contradiction. Gossip itself needs a few seconds to detect a failure.
+const FAILURE_GRACE: Duration = Duration::from_secs(10);
 
-/// After so long without an ejection nobody knows whether calls would still fail.
-const EJECTION_FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+/// After this long without an ejection, earlier failures are stale.
+const EJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// A contradiction that has just been found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disagreement {
-    /// Gossip says that it is down, and it answers.
+    /// Gossip reports the node as down, but it responds.
     DownAndAnswers,
-    /// Gossip says that it is alive, and calls to it fail.
+    /// Gossip reports the node as alive, but calls to it fail.
     AliveAndFails,
 }
 
-/// How often there was one, since the start.
+/// The number of contradictions since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) down_and_answers: u64,
     pub(crate) alive_and_fails: u64,
 }
 
-/// What is remembered of a node while it lasts.
+/// The state of one node's ongoing contradiction.
 #[derive(Debug, Default)]
 struct Episode {
-    /// It was counted that gossip says it is down.
+    /// Whether this episode has been counted in `down_and_answers`.
     is_down_counted: bool,
     failing: Option<FailingCalls>,
 }
@@ -59,7 +59,7 @@ struct FailingCalls {
     is_counted: bool,
 }
 
-/// The contradictions there are. Nodes that are not asked about are forgotten by [`Disagreements::retain`].
+/// The ongoing contradictions. [`Disagreements::retain`] removes nodes that are no longer listed.
 #[derive(Debug, Default)]
 pub(crate) struct Disagreements {
     episodes: BTreeMap<NodeId, Episode>,
@@ -71,7 +71,8 @@ impl Disagreements {
         self.counts
     }
 
-    /// What the balancer is to take a node for, by what gossip says of it and what our own calls came to.
+    /// Combines gossip with our own call statistics into the standing for the balancer. Also returns any new
+    /// contradiction.
     pub(crate) fn judge(
         &mut self,
         node: NodeId,
@@ -89,7 +90,7 @@ impl Disagreements {
                 self.counts.alive_and_fails += u64::from(disagreement.is_some());
                 (gossip, disagreement)
             }
-            // The one is the member's own word and the other the authority's.
+            // Both are authoritative: `Left` comes from the member itself, and `Revoked` from the CA.
             Standing::Left | Standing::Revoked => {
                 self.episodes.remove(&node);
                 (gossip, None)
@@ -100,7 +101,7 @@ impl Disagreements {
     fn down(&mut self, node: NodeId, own: &PeerStatistics) -> (Standing, Option<Disagreement>) {
         let episode = self.episodes.entry(node).or_default();
         episode.failing = None;
-        if own.heard_ago.is_none_or(|ago| ago > PROOF_FOR) {
+        if own.heard_ago.is_none_or(|ago| ago > LIVENESS_TTL) {
             return (Standing::Down, None);
         }
         if std::mem::replace(&mut episode.is_down_counted, true) {
@@ -110,24 +111,22 @@ impl Disagreements {
         (Standing::Suspect, Some(Disagreement::DownAndAnswers))
     }
 
-    /// Forgets the nodes that are not to be kept.
     pub(crate) fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.episodes.retain(|node, _| keep(*node));
     }
 }
 
 impl Episode {
-    /// Whether calls have failed for long enough just now.
+    /// Returns true once per episode, when calls have been failing for [`FAILURE_GRACE`].
     fn fails(&mut self, own: &PeerStatistics, now: Instant) -> bool {
         if own.ejected_for.is_some() {
             let new = || FailingCalls { since: now, ejected_at: now, is_counted: false };
             let failing = self.failing.get_or_insert_with(new);
             failing.ejected_at = now;
-            let is_long = now.saturating_duration_since(failing.since) >= FAILS_FOR;
+            let is_long = now.saturating_duration_since(failing.since) >= FAILURE_GRACE;
             return is_long && !std::mem::replace(&mut failing.is_counted, true);
         }
-        self.failing
-            .take_if(|failing| now.saturating_duration_since(failing.ejected_at) > EJECTION_FORGOTTEN_AFTER);
+        self.failing.take_if(|failing| now.saturating_duration_since(failing.ejected_at) > EJECTION_TTL);
         false
     }
 }
@@ -142,7 +141,7 @@ mod tests {
 
     const PRESS: NodeId = NodeId::from_bytes([1; 16]);
 
-    fn heard(ms_ago: u64) -> PeerStatistics {
+    fn responded(ms_ago: u64) -> PeerStatistics {
         PeerStatistics { heard_ago: Some(Duration::from_millis(ms_ago)), ..PeerStatistics::default() }
     }
 
@@ -155,10 +154,10 @@ mod tests {
         let mut disagreements = Disagreements::default();
         let now = now();
         let mut judge = |own| disagreements.judge(PRESS, Standing::Down, Some(&own), now);
-        assert_eq!(judge(heard(100)), (Standing::Suspect, Some(Disagreement::DownAndAnswers)));
-        assert_eq!(judge(heard(1_900)), (Standing::Suspect, None), "one episode counts once");
-        assert_eq!(judge(heard(2_100)), (Standing::Down, None), "now gossip is right");
-        assert_eq!(judge(heard(10)), (Standing::Suspect, None), "an answer that came late");
+        assert_eq!(judge(responded(100)), (Standing::Suspect, Some(Disagreement::DownAndAnswers)));
+        assert_eq!(judge(responded(1_900)), (Standing::Suspect, None), "one episode counts once");
+        assert_eq!(judge(responded(2_100)), (Standing::Down, None), "now gossip is right");
+        assert_eq!(judge(responded(10)), (Standing::Suspect, None), "an answer that came late");
         assert_eq!(disagreements.counts().down_and_answers, 1);
     }
 
@@ -167,8 +166,8 @@ mod tests {
         let mut disagreements = Disagreements::default();
         let now = now();
         for _ in 0..3 {
-            disagreements.judge(PRESS, Standing::Down, Some(&heard(5)), now);
-            disagreements.judge(PRESS, Standing::Alive, Some(&heard(5)), now);
+            disagreements.judge(PRESS, Standing::Down, Some(&responded(5)), now);
+            disagreements.judge(PRESS, Standing::Alive, Some(&responded(5)), now);
         }
         assert_eq!(disagreements.counts().down_and_answers, 3);
     }
@@ -188,7 +187,7 @@ mod tests {
         let mut disagreements = Disagreements::default();
         let now = now();
         for standing in [Standing::Left, Standing::Revoked] {
-            assert_eq!(disagreements.judge(PRESS, standing, Some(&heard(1)), now), (standing, None));
+            assert_eq!(disagreements.judge(PRESS, standing, Some(&responded(1)), now), (standing, None));
         }
         assert_eq!(disagreements.counts(), Counts::default());
     }
@@ -199,7 +198,7 @@ mod tests {
         let start = now();
         let mut found = Vec::new();
         for second in 0..60 {
-            // An ejection ends, the call of the probation fails, and the next one begins.
+            // Each ejection expires, the probation call fails, and the node is ejected again.
             let own = if second % 4 == 3 { PeerStatistics::default() } else { ejected() };
             let now = start + Duration::from_secs(second);
             let (standing, new) = disagreements.judge(PRESS, Standing::Alive, Some(&own), now);
@@ -214,7 +213,7 @@ mod tests {
         let mut disagreements = Disagreements::default();
         let start = now();
         for second in 0..120 {
-            let own = if second % 20 < 2 { ejected() } else { heard(10) };
+            let own = if second % 20 < 2 { ejected() } else { responded(10) };
             let now = start + Duration::from_secs(second);
             assert_eq!(disagreements.judge(PRESS, Standing::Alive, Some(&own), now).1, None);
         }
@@ -224,7 +223,7 @@ mod tests {
     fn what_is_no_longer_asked_about_is_forgotten() {
         let mut disagreements = Disagreements::default();
         let now = now();
-        disagreements.judge(PRESS, Standing::Down, Some(&heard(5)), now);
+        disagreements.judge(PRESS, Standing::Down, Some(&responded(5)), now);
         disagreements.retain(|_| false);
         assert!(disagreements.episodes.is_empty());
         assert_eq!(disagreements.counts().down_and_answers, 1, "what was counted stays");

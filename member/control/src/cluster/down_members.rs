@@ -1,5 +1,5 @@
-//! Asks one peer, once, which members are down. A member that has joined or restarted would otherwise know nothing of
-//! them or of their models, and call the cluster healthy.
+//! Fetches the list of down members once, from one peer. A new or restarted member would otherwise miss them and their
+//! models, and report the cluster as healthy.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the peer's list.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs until it is aborted.
+/// Fetches the down members, then idles until it is aborted.
 pub async fn learn(local: Arc<LocalMember>, discovery: Discovery, mesh: Mesh) -> &'static str {
     let mut attempt = 0;
     let list = loop {
@@ -32,7 +32,7 @@ pub async fn learn(local: Arc<LocalMember>, discovery: Discovery, mesh: Mesh) ->
     };
     let mut down = Vec::new();
     for row in list.members {
-        // One with this member's name is the machine that it replaces.
+        // A down member with this member's name is the machine that it replaces.
         if row.state == Standing::Down.as_str() && row.name != local.state().name {
             down.extend(row.member);
         }

@@ -11,28 +11,28 @@ use lineside_wire::{
     StatisticsResult,
 };
 
-/// Why there is no response.
+/// Why a call to a node failed.
 pub enum AskError {
     Refused(Fault),
-    /// Its response did not come; it may still be at work.
+    /// The call timed out. The node may still be working on it.
     Late,
-    /// It was not reached, or lost.
+    /// The node was unreachable, or the connection was lost.
     Lost(String),
 }
 
-/// A node that is asked.
+/// A node to call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub to: Destination,
     pub name: String,
 }
 
-/// The nodes that are there and run models.
+/// Returns the present members that run models.
 pub fn nodes(rows: &[MemberRow]) -> Vec<Target> {
     rows.iter().filter(|row| is_node(row) && is_present(row)).map(target).collect()
 }
 
-/// The members that are there and forward calls, but for this one.
+/// Returns the present gateways, except this member.
 pub fn other_gateways(rows: &[MemberRow], own: NodeId) -> Vec<Target> {
     let is_gateway = |row: &&MemberRow| row.member.as_ref().is_some_and(|member| member.gateway);
     rows.iter().filter(|row| row.node != own && is_present(row)).filter(is_gateway).map(target).collect()
@@ -40,19 +40,21 @@ pub fn other_gateways(rows: &[MemberRow], own: NodeId) -> Vec<Target> {
 
 /// The nodes that serve this version.
 pub fn serving(rows: &[MemberRow], params: &ModelParams) -> Vec<Target> {
-    let is_it = |model: &ModelInfo| model.name == params.model && Some(model.version) == params.version;
+    let is_target = |model: &ModelInfo| model.name == params.model && Some(model.version) == params.version;
     let serves = |model: &ModelInfo| {
         model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
     };
     let has = |row: &&MemberRow| {
         let models = row.member.iter().flat_map(|member| &member.models);
-        models.into_iter().any(|model| is_it(model) && serves(model))
+        models.into_iter().any(|model| is_target(model) && serves(model))
     };
     rows.iter().filter(|row| is_node(row) && is_present(row)).filter(has).map(target).collect()
 }
 
-/// Whom a change goes to: the nodes that are named, else those that have the model. For loading that is every node: a
-/// file may have been put there that no list names yet. Behind them, those that were named and cannot be asked.
+/// Returns the targets of a change, and a failure for each named node that cannot be called.
+///
+/// Unless nodes are named, an unload goes to those that have the model. A load goes to every node, because any of them
+/// may have a new file that is not listed yet.
 pub fn targets(rows: &[MemberRow], change: Change, params: &ChangeParams) -> (Vec<Target>, Vec<NodeChange>) {
     if params.nodes.is_empty() {
         let lists = |row: &MemberRow| {
@@ -62,20 +64,20 @@ pub fn targets(rows: &[MemberRow], change: Change, params: &ChangeParams) -> (Ve
             Change::Load => true,
             Change::Unload => lists(row),
         };
-        let there = rows.iter().filter(|row| is_node(row) && is_present(row));
-        return (there.filter(wanted).map(target).collect(), Vec::new());
+        let present = rows.iter().filter(|row| is_node(row) && is_present(row));
+        return (present.filter(wanted).map(target).collect(), Vec::new());
     }
-    let mut able = Vec::new();
-    let mut unable = Vec::new();
+    let mut callable = Vec::new();
+    let mut failures = Vec::new();
     let mut named = params.nodes.clone();
     named.sort_unstable();
     named.dedup();
     for node in named {
         match rows.iter().find(|row| row.node == node) {
-            Some(row) if !is_node(row) => unable.push(failed(row, "it runs no models")),
-            Some(row) if !is_present(row) => unable.push(failed(row, &format!("it is {}", row.state))),
-            Some(row) => able.push(target(row)),
-            None => unable.push(NodeChange {
+            Some(row) if !is_node(row) => failures.push(failed(row, "it runs no models")),
+            Some(row) if !is_present(row) => failures.push(failed(row, &format!("it is {}", row.state))),
+            Some(row) => callable.push(target(row)),
+            None => failures.push(NodeChange {
                 node,
                 name: node.short().to_string(),
                 done: false,
@@ -84,7 +86,7 @@ pub fn targets(rows: &[MemberRow], change: Change, params: &ChangeParams) -> (Ve
             }),
         }
     }
-    (able, unable)
+    (callable, failures)
 }
 
 fn is_node(row: &MemberRow) -> bool {
@@ -104,10 +106,10 @@ fn failed(row: &MemberRow, reason: &str) -> NodeChange {
     NodeChange { node: row.node, name: row.name.clone(), done: false, absent: false, reason }
 }
 
-/// The sessions of a model, and those that run nothing, by what each node has to do.
+/// Counts a model's total and idle sessions, given each node's load.
 pub fn sessions(rows: &[MemberRow], model: &str, loads: &BTreeMap<NodeId, u64>) -> Sessions {
     let mut sum = Sessions::default();
-    for (place, row) in rows.iter().enumerate().filter(|(_, row)| is_node(row) && is_present(row)) {
+    for (index, row) in rows.iter().enumerate().filter(|(_, row)| is_node(row) && is_present(row)) {
         let Some(node) = row.member.as_ref().filter(|node| !node.draining && !node.cordoned) else {
             continue;
         };
@@ -116,25 +118,25 @@ pub fn sessions(rows: &[MemberRow], model: &str, loads: &BTreeMap<NodeId, u64>) 
             own.name.as_str() == model && (own.state == ModelState::Ready || on_demand)
         };
         let Some(slots) = node.models.iter().filter(serves).map(|own| own.slots).max() else { continue };
-        // One that is not loaded has no sessions yet, and will have as many as others.
-        let of_model = if slots == 0 { node.load.slots } else { slots.min(node.load.slots) };
+        // An unloaded model has no sessions yet, so assume the node's default number.
+        let model_slots = if slots == 0 { node.load.slots } else { slots.min(node.load.slots) };
         let busy = loads.get(&row.node).copied().unwrap_or_default();
-        let free = u64::from(node.load.slots).saturating_sub(busy).min(of_model.into());
-        sum.nodes |= 1 << (place % 64);
-        sum.all += of_model as usize;
+        let free = u64::from(node.load.slots).saturating_sub(busy).min(model_slots.into());
+        sum.nodes |= 1 << (index % 64);
+        sum.all += model_slots as usize;
         sum.free += usize::try_from(free).unwrap_or(usize::MAX);
     }
     sum
 }
 
-/// What became of a change on one node.
+/// Converts one node's response into its outcome of the change.
 pub fn outcome(
     change: Change,
     params: &ChangeParams,
     target: &Target,
-    answer: &Result<ModelsResult, AskError>,
+    response: &Result<ModelsResult, AskError>,
 ) -> NodeChange {
-    let (done, absent, reason) = match answer {
+    let (done, absent, reason) = match response {
         Ok(list) => match list.models.iter().find(|model| has_failed(change, params, model)) {
             Some(model) => (false, false, Some(model.reason.clone().unwrap_or_default())),
             None => (true, false, None),
@@ -149,25 +151,25 @@ pub fn outcome(
     NodeChange { node: target.to.node, name: target.name.clone(), done, absent, reason }
 }
 
-/// A model that was to be loaded and cannot serve is no success, though the node did answer.
+/// Whether a load left the model unavailable, which is a failure even though the call succeeded.
 fn has_failed(change: Change, params: &ChangeParams, model: &ModelInfo) -> bool {
-    let is_it = model.name == params.model && params.version.is_none_or(|version| version == model.version);
+    let is_target =
+        model.name == params.model && params.version.is_none_or(|version| version == model.version);
     match change {
-        Change::Load => is_it && model.state == ModelState::Unavailable,
+        Change::Load => is_target && model.state == ModelState::Unavailable,
         Change::Unload => false,
     }
 }
 
-/// The whole of a change. The models are those of the roster with what the nodes have just said: it reaches the roster
-/// a moment later.
+/// Builds the overall result of a change. The `responses` override the roster's models, which lag slightly behind.
 pub fn changed(
     rows: &[MemberRow],
     params: &ChangeParams,
-    said: &[(NodeId, ModelsResult)],
+    responses: &[(NodeId, ModelsResult)],
     mut nodes: Vec<NodeChange>,
 ) -> ChangeResult {
     let mut rows = rows.to_vec();
-    for (node, list) in said {
+    for (node, list) in responses {
         let row = rows.iter_mut().find(|row| row.node == *node);
         let Some(state) = row.and_then(|row| row.member.as_mut()) else { continue };
         for model in list.models.iter().filter(|model| model.name == params.model) {
@@ -176,18 +178,18 @@ pub fn changed(
         }
     }
     let cluster = lineside_wire::ClusterId::from_bytes([0; 16]);
-    let nobody = NodeId::from_bytes([0; 16]);
-    let roster = Roster::new(MembersResult { cluster, answered_by: nobody, members: rows });
+    let placeholder = NodeId::from_bytes([0; 16]);
+    let roster = Roster::new(MembersResult { cluster, answered_by: placeholder, members: rows });
     let models = roster.models().iter().filter(|model| model.name == params.model).cloned().collect();
     nodes.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
     ChangeResult { models, nodes }
 }
 
-/// Whether the roster's rows show what the nodes have said of the model: who serves it, and who no longer does. A node that
-/// is gone shows nothing else later on.
-pub fn shows(rows: &[MemberRow], params: &ChangeParams, said: &[(NodeId, ModelsResult)]) -> bool {
+/// Whether the roster reflects the readiness that the nodes reported in `responses`. Absent nodes are ignored, since
+/// their rows will not be updated.
+pub fn shows(rows: &[MemberRow], params: &ChangeParams, responses: &[(NodeId, ModelsResult)]) -> bool {
     let is_ready = |model: &ModelInfo| model.state == ModelState::Ready;
-    said.iter().all(|(node, list)| {
+    responses.iter().all(|(node, list)| {
         let row = rows.iter().find(|row| row.node == *node && is_present(row));
         let Some(state) = row.and_then(|row| row.member.as_ref()) else { return true };
         list.models.iter().filter(|model| model.name == params.model).all(|model| {
@@ -198,10 +200,10 @@ pub fn shows(rows: &[MemberRow], params: &ChangeParams, said: &[(NodeId, ModelsR
     })
 }
 
-/// The sums over the nodes, by name and version.
-pub fn sum(answers: impl IntoIterator<Item = StatisticsResult>) -> StatisticsResult {
+/// Sums the nodes' statistics by model name and version.
+pub fn sum(results: impl IntoIterator<Item = StatisticsResult>) -> StatisticsResult {
     let mut sums = BTreeMap::new();
-    for model in answers.into_iter().flat_map(|answer| answer.models) {
+    for model in results.into_iter().flat_map(|response| response.models) {
         match sums.entry((model.name.clone(), model.version)) {
             Entry::Vacant(vacant) => drop(vacant.insert(model)),
             Entry::Occupied(mut sum) => add(sum.get_mut(), &model),
@@ -218,7 +220,7 @@ fn add(sum: &mut ModelStatistics, one: &ModelStatistics) {
         (&mut sum.expired, one.expired),
         (&mut sum.rejected, one.rejected),
         (&mut sum.stopped, one.stopped),
-        // Of all nodes together, as every other number here.
+        // A total over all nodes, like the counters.
         (&mut sum.memory_bytes, one.memory_bytes),
     ] {
         *sum = sum.saturating_add(one);
@@ -240,7 +242,7 @@ fn add(sum: &mut ModelStatistics, one: &ModelStatistics) {
         (&mut sum.cache_miss, one.cache_miss),
         (&mut sum.cancel, one.cancel),
     ] {
-        spend(sum, one);
+        add_spent(sum, one);
     }
     let mut batches: BTreeMap<u64, BatchStatistics> =
         sum.batches.drain(..).map(|batch| (batch.batch_size, batch)).collect();
@@ -248,14 +250,14 @@ fn add(sum: &mut ModelStatistics, one: &ModelStatistics) {
         let sum = batches
             .entry(one.batch_size)
             .or_insert(BatchStatistics { batch_size: one.batch_size, ..BatchStatistics::default() });
-        spend(&mut sum.compute_input, one.compute_input);
-        spend(&mut sum.compute_infer, one.compute_infer);
-        spend(&mut sum.compute_output, one.compute_output);
+        add_spent(&mut sum.compute_input, one.compute_input);
+        add_spent(&mut sum.compute_infer, one.compute_infer);
+        add_spent(&mut sum.compute_output, one.compute_output);
     }
     sum.batches = batches.into_values().collect();
 }
 
-fn spend(sum: &mut Spent, one: Spent) {
+fn add_spent(sum: &mut Spent, one: Spent) {
     sum.count = sum.count.saturating_add(one.count);
     sum.ns = sum.ns.saturating_add(one.ns);
 }
@@ -275,7 +277,7 @@ mod tests {
         MemberRow { state: state.to_owned(), ..testing::row_of(member) }
     }
 
-    /// press has the model, glue has not, weld is down, hall is a gateway and runs none.
+    /// press has the model, glue does not, weld is down, and hall is only a gateway.
     fn members() -> Vec<MemberRow> {
         vec![
             row(1, "press", "alive", Role::Node, vec![model("add", ModelState::Ready)]),
@@ -296,10 +298,10 @@ mod tests {
 
     #[test]
     fn loading_asks_every_node_that_is_there_and_unloading_those_that_have_it() {
-        let (asked, unable) = targets(&members(), Change::Load, &params(&[]));
-        assert_eq!((names(&asked), unable.len()), (vec!["press", "glue"], 0));
-        let (asked, unable) = targets(&members(), Change::Unload, &params(&[]));
-        assert_eq!((names(&asked), unable.len()), (vec!["press"], 0));
+        let (called, failures) = targets(&members(), Change::Load, &params(&[]));
+        assert_eq!((names(&called), failures.len()), (vec!["press", "glue"], 0));
+        let (called, failures) = targets(&members(), Change::Unload, &params(&[]));
+        assert_eq!((names(&called), failures.len()), (vec!["press"], 0));
     }
 
     #[test]
@@ -312,51 +314,52 @@ mod tests {
 
     #[test]
     fn who_is_named_and_cannot_be_asked_is_told_with_the_reason() {
-        let (asked, unable) = targets(&members(), Change::Unload, &params(&[2, 3, 4, 9, 9]));
-        assert_eq!(names(&asked), ["glue"]);
-        let told: Vec<_> = unable.iter().map(|one| one.reason.as_deref().unwrap_or_default()).collect();
-        assert_eq!(told, ["it is down", "it runs no models", "there is no member with this id"]);
-        assert!(unable.iter().all(|one| !one.done && !one.absent));
+        let (called, failures) = targets(&members(), Change::Unload, &params(&[2, 3, 4, 9, 9]));
+        assert_eq!(names(&called), ["glue"]);
+        let reasons: Vec<_> = failures.iter().map(|one| one.reason.as_deref().unwrap_or_default()).collect();
+        assert_eq!(reasons, ["it is down", "it runs no models", "there is no member with this id"]);
+        assert!(failures.iter().all(|one| !one.done && !one.absent));
     }
 
     #[test]
     fn a_node_did_it_has_it_not_or_says_why_not() {
         let press = target(&members()[0]);
-        let become_of = |change, answer| {
-            let NodeChange { done, absent, reason, .. } = outcome(change, &params(&[]), &press, &answer);
+        let outcome_of = |change, response| {
+            let NodeChange { done, absent, reason, .. } = outcome(change, &params(&[]), &press, &response);
             (done, absent, reason)
         };
-        let said = |state| Ok(ModelsResult { models: vec![model("add", state)] });
-        assert_eq!(become_of(Change::Load, said(ModelState::Ready)), (true, false, None));
-        assert_eq!(become_of(Change::Unload, said(ModelState::Unavailable)), (true, false, None));
-        let broken = become_of(Change::Load, said(ModelState::Unavailable));
+        let responses = |state| Ok(ModelsResult { models: vec![model("add", state)] });
+        assert_eq!(outcome_of(Change::Load, responses(ModelState::Ready)), (true, false, None));
+        assert_eq!(outcome_of(Change::Unload, responses(ModelState::Unavailable)), (true, false, None));
+        let broken = outcome_of(Change::Load, responses(ModelState::Unavailable));
         assert_eq!(broken, (false, false, Some("it is no ONNX model".to_owned())));
         let fault = |code| Err(AskError::Refused(Fault::new(code, "no")));
-        assert_eq!(become_of(Change::Load, fault(FaultCode::ModelNotFound)), (false, true, None));
-        for answer in [fault(FaultCode::Busy), Err(AskError::Late), Err(AskError::Lost("gone".to_owned()))] {
-            let (done, absent, reason) = become_of(Change::Load, answer);
+        assert_eq!(outcome_of(Change::Load, fault(FaultCode::ModelNotFound)), (false, true, None));
+        for response in [fault(FaultCode::Busy), Err(AskError::Late), Err(AskError::Lost("gone".to_owned()))]
+        {
+            let (done, absent, reason) = outcome_of(Change::Load, response);
             assert!(!done && !absent && reason.is_some_and(|reason| !reason.is_empty()));
         }
     }
 
     #[test]
     fn the_models_are_told_as_they_are_after_the_change() {
-        let said = [(
+        let responses = [(
             NodeId::from_bytes([1; 16]),
             ModelsResult { models: vec![model("add", ModelState::Unavailable)] },
         )];
-        let result = changed(&members()[..2], &params(&[]), &said, Vec::new());
+        let result = changed(&members()[..2], &params(&[]), &responses, Vec::new());
         assert_eq!(result.models.len(), 1);
         assert_eq!(result.models[0].state, ModelState::Unavailable);
     }
 
     #[test]
     fn a_change_shows_once_every_row_says_what_its_node_has_said() {
-        let said = |state| {
+        let responses = |state| {
             let list = ModelsResult { models: vec![model("add", state)] };
             [(NodeId::from_bytes([1; 16]), list.clone()), (NodeId::from_bytes([3; 16]), list)]
         };
-        let shown = |rows: &[MemberRow], state| shows(rows, &params(&[]), &said(state));
+        let shown = |rows: &[MemberRow], state| shows(rows, &params(&[]), &responses(state));
         let mut rows = members();
         assert!(shown(&rows, ModelState::Ready));
         assert!(!shown(&rows, ModelState::Unloading), "press is still said to serve it");
@@ -396,8 +399,8 @@ mod tests {
                 memory_bytes: 5,
             }
         };
-        let answers = [vec![one(1, 2, 50), one(2, 7, 0)], vec![one(1, 3, 40)], vec![one(1, 2, 60)]];
-        let sums = sum(answers.map(|models| StatisticsResult { models })).models;
+        let results = [vec![one(1, 2, 50), one(2, 7, 0)], vec![one(1, 3, 40)], vec![one(1, 2, 60)]];
+        let sums = sum(results.map(|models| StatisticsResult { models })).models;
         assert_eq!(sums.len(), 2);
         assert_eq!((sums[0].inference_count, sums[0].last_inference_ms), (7, 60));
         assert_eq!((sums[0].success, sums[0].queue), (spent(7), spent(3)));

@@ -1,55 +1,54 @@
-//! Whether a gateway that has just started knows the members that there are. Pure.
+//! Decides whether a gateway that has just started has discovered all members. Pure.
 //!
-//! Members come one after the other, within a quarter of a second as a rule: a dial, a list from whoever answers, and a
-//! question to each of the listed ones for its models. Before that, a model that nobody is known to have may serve all the
-//! same.
+//! Members appear one by one, usually within a quarter of a second: a dial, a member list from the first peer, and a
+//! query to each listed member for its models. Until then, an unknown model may well be served somewhere.
 
 use std::time::Duration;
 
 use lineside_discovery::ClusterView;
 use tokio::time::Instant;
 
-/// How long no further member has to come. Gossip lists all of a large cluster within a few rounds of 200 ms.
-const QUIET: Duration = Duration::from_millis(300);
+/// How long the list must stop growing. Gossip covers a large cluster within a few rounds of 200 ms.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
-/// How long somebody is looked for. A dial takes milliseconds, and a response by mDNS a fifth of a second.
+/// How long to wait for a first peer. A dial takes milliseconds, and an mDNS response a fifth of a second.
 const ALONE_AFTER: Duration = Duration::from_secs(2);
 
-/// The end in any case: one member that does not say what it serves must not make every wrong name a "try again".
-const AT_LAST: Duration = Duration::from_secs(10);
+/// Overall timeout. A member that never reports its models must not make every unknown model name a retryable error.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Decides whether the member list of a start is complete, by when it last grew.
+/// Decides whether the initial member list is complete, by when it last grew.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InitialSync {
     started: Instant,
-    grown: Instant,
+    grown_at: Instant,
     listed: usize,
-    /// There is somebody to be found: a seed, a member of the last run, or whoever answers by mDNS.
-    looks: bool,
+    /// Whether there may be peers to find: seeds, members of the previous run, or mDNS responders.
+    expects_peers: bool,
 }
 
 impl InitialSync {
-    pub(crate) fn new(looks: bool, now: Instant) -> Self {
-        Self { started: now, grown: now, listed: 0, looks }
+    pub(crate) fn new(expects_peers: bool, now: Instant) -> Self {
+        Self { started: now, grown_at: now, listed: 0, expects_peers }
     }
 
-    /// Takes in who is listed now.
-    pub(crate) fn saw(&mut self, view: &ClusterView, now: Instant) {
+    /// Records whether the member list has grown.
+    pub(crate) fn observe(&mut self, view: &ClusterView, now: Instant) {
         if self.listed < view.members.len() {
             self.listed = view.members.len();
-            self.grown = now;
+            self.grown_at = now;
         }
     }
 
-    /// Whether the list was complete by `now`. What is true once stays so.
+    /// Whether the list is complete at `now`. The caller latches the first true result.
     pub(crate) fn is_complete(&self, view: &ClusterView, now: Instant) -> bool {
         let mut others = view.active().filter(|member| member.node != view.own).peekable();
-        if self.started + AT_LAST <= now {
+        if self.started + SYNC_TIMEOUT <= now {
             true
         } else if others.peek().is_none() {
-            !self.looks || self.started + ALONE_AFTER <= now
+            !self.expects_peers || self.started + ALONE_AFTER <= now
         } else {
-            self.grown + QUIET <= now && others.all(|member| member.state.is_some())
+            self.grown_at + QUIET_PERIOD <= now && others.all(|member| member.state.is_some())
         }
     }
 }

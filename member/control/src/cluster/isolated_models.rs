@@ -1,4 +1,4 @@
-//! What another node isolates is isolated here, too: an input that ended its process may come here next.
+//! Isolates the models that other nodes isolate, because an input that crashed their process may come here next.
 
 use std::sync::Arc;
 
@@ -8,16 +8,16 @@ use lineside_wire::{Isolation, NodeId};
 
 use super::state::ClusterState;
 
-/// Tells the node what the others say of their models, at each change, until it is aborted.
+/// Passes the other nodes' isolated models to the local node on every change, until it is aborted.
 pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -> &'static str {
     let mut changed = cluster_state.changed();
-    let mut told = Vec::new();
+    let mut previous = Vec::new();
     loop {
         changed.borrow_and_update();
-        let words = words(&cluster_state.roster(), own);
-        if words != told {
-            node.isolated_elsewhere(&words);
-            told = words;
+        let isolated = isolated(&cluster_state.roster(), own);
+        if isolated != previous {
+            node.isolated_elsewhere(&isolated);
+            previous = isolated;
         }
         if changed.changed().await.is_err() {
             return "the roster";
@@ -26,7 +26,7 @@ pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -
 }
 
 /// The models that other nodes isolate, by the hashes of their files.
-fn words(roster: &Roster, own: NodeId) -> Vec<(String, Isolation)> {
+fn isolated(roster: &Roster, own: NodeId) -> Vec<(String, Isolation)> {
     let others = roster.rows().iter().filter(|row| row.node != own);
     let models = others.filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
     let engines = models.filter_map(|model| model.engine.as_deref());

@@ -19,19 +19,19 @@ use lineside_wire::{
 use super::{brokers, clock_skew};
 use crate::{cordon::is_cordoned, data_dir::state_directory, roles::Roles};
 
-/// The state that greetings, `member.state` and gossip tell. Written by the network's thread alone.
+/// This member's state, as published by greetings, `member.state` and gossip. Only the network thread writes it.
 pub struct LocalMember {
     cluster: ClusterId,
     state: ArcSwap<MemberState>,
-    /// The revision from which on the state tells what became of every model that was found at the start.
+    /// The first revision that includes the load result of every model found at startup.
     loaded: OnceLock<u64>,
-    /// Whether the gossip thread takes turns.
+    /// Whether the gossip thread is making progress.
     gossips: AtomicBool,
     /// When the newest complete backup began, in seconds since 1970; 0 without one.
     backup_time: AtomicU64,
 }
 
-/// What a member says of itself before its first socket is open. `authority` says whether its key is here.
+/// Returns a member's state before its sockets are bound. `authority` is whether it holds the CA key.
 pub fn initial_state(
     config: &Config,
     roles: Roles,
@@ -80,10 +80,11 @@ impl LocalMember {
         if is_long {
             member.shared = None;
         }
-        // Diagnostics share the room of the models: a greeting that is too long would keep the member from connecting.
-        let room = REQUEST_LIST_BYTES_MAX.saturating_sub(member.extensions().map_or(0, |bytes| bytes.len()));
-        if !shorten_models(&mut member.models, room) || is_long {
-            // Of a revision before the one that gossip tells of: whoever is greeted asks for the whole list.
+        // Diagnostics count against the size limit for models: an oversized greeting would prevent connections.
+        let budget =
+            REQUEST_LIST_BYTES_MAX.saturating_sub(member.extensions().map_or(0, |bytes| bytes.len()));
+        if !shorten_models(&mut member.models, budget) || is_long {
+            // A revision older than the gossiped one makes the peer fetch the full state.
             member.revision = 0;
         }
         Greeting {
@@ -94,7 +95,7 @@ impl LocalMember {
         }
     }
 
-    /// The state now is that of a member that has loaded what it found at its start, or has nothing to load. For good.
+    /// Marks the initial model load as finished at the current revision. Later calls have no effect.
     pub fn set_loaded(&self) {
         let _before = self.loaded.set(self.state.load().revision);
     }
@@ -104,17 +105,17 @@ impl LocalMember {
         self.loaded.get().is_some()
     }
 
-    /// Whether an operator keeps new work from this member. For the path of a call: copies nothing.
+    /// Whether this member is cordoned. Copies nothing, so it suits the request path.
     pub fn is_cordoned(&self) -> bool {
         self.state.load().cordoned
     }
 
-    /// Whether the gossip thread took a turn of late.
+    /// Whether the gossip thread has made progress recently.
     pub fn gossips(&self) -> bool {
         self.gossips.load(Ordering::Relaxed)
     }
 
-    /// Notes that it did, or not.
+    /// Sets [`Self::gossips`].
     pub fn set_gossips(&self, gossips: bool) {
         self.gossips.store(gossips, Ordering::Relaxed);
     }
@@ -129,11 +130,12 @@ impl LocalMember {
         self.backup_time.store(time.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// This member, while whoever has heard this of its state may not know yet what became of its models.
-    pub fn starts(&self, told: impl FnOnce(NodeId) -> Option<u64>) -> Option<NodeId> {
+    /// Returns this member's id if it still appears to be starting: the revision that `seen` returns for it predates
+    /// the end of the initial model load.
+    pub fn starts(&self, seen: impl FnOnce(NodeId) -> Option<u64>) -> Option<NodeId> {
         let node = self.state.load().node;
-        let is_told = |loaded: &u64| told(node).is_some_and(|told| *loaded <= told);
-        (!self.loaded.get().is_some_and(is_told)).then_some(node)
+        let is_seen = |loaded: &u64| seen(node).is_some_and(|seen| *loaded <= seen);
+        (!self.loaded.get().is_some_and(is_seen)).then_some(node)
     }
 
     /// Replaces the diagnostics about one subject. Returns the new state if they differ.
@@ -148,7 +150,7 @@ impl LocalMember {
         })
     }
 
-    /// Changes the state; gives the new one, under its next revision, when something is different.
+    /// Updates the state. If anything changed, increments the revision and returns the new state.
     pub fn change(&self, change: impl FnOnce(&mut MemberState)) -> Option<MemberState> {
         let old = self.state.load();
         let mut new = MemberState::clone(&old);
@@ -162,7 +164,7 @@ impl LocalMember {
     }
 }
 
-/// Writes what an identity says into the state that others are told.
+/// Copies an identity's certificate and trust details into the announced state.
 pub fn describe(state: &mut MemberState, identity: &Identity, authority: bool) {
     let expires = identity.not_after().duration_since(UNIX_EPOCH);
     state.certificate_expires = expires.map_or(0, |since| since.as_secs());

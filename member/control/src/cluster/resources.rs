@@ -1,5 +1,5 @@
-//! `member.resources`: this machine's CPU, memory and disk. They are asked for while a web UI is open, and not gossiped:
-//! they change all the time.
+//! `member.resources`: this machine's CPU, memory and disk usage. An open web UI polls them, since they change too
+//! often for gossip.
 
 use std::{fs, path::PathBuf};
 
@@ -8,7 +8,7 @@ use lineside_gateway::management::{Resources, Usage};
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::PayloadBuilder;
 
-/// Reads them, off the network's thread.
+/// Reads resource usage off the network thread.
 #[derive(Clone)]
 pub struct ResourceMeter {
     data_dir: PathBuf,

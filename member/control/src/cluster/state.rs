@@ -1,7 +1,6 @@
-//! The cluster as this process knows it, in the form that callers ask for: discovery's view made into a roster.
+//! This process's view of the cluster: discovery's view, converted into a roster.
 //!
-//! What gossip says of a node's state has the last word but one: where this gateway's own calls prove the contrary, they
-//! have it ([`super::disagreement`]).
+//! Gossip determines a node's standing, unless this gateway's own calls contradict it ([`super::disagreement`]).
 
 use std::{
     collections::BTreeMap,
@@ -32,40 +31,40 @@ use super::{
     initial_sync::InitialSync,
 };
 
-/// How often own evidence is compared with gossip, which may say nothing new for long. A response proves that a node is
-/// alive for two seconds.
-const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// How often call statistics are compared with gossip. The view may not change for a long time, but a response proves
+/// liveness for only two seconds.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is known now. Read by every thread without a lock; written by [`ClusterState::follow`] alone.
+/// The current cluster state. Any thread reads it without locking, and only [`ClusterState::follow`] writes it.
 pub struct ClusterState {
-    now: ArcSwap<Snapshot>,
+    snapshot: ArcSwap<Snapshot>,
     changed: watch::Sender<()>,
-    /// Of the gateway, where there is one: it takes the nodes as candidates, and knows how they do.
+    /// The gateway's balancer, if any. It receives the nodes as candidates, and supplies their call statistics.
     balancer: Option<Arc<Balancer>>,
-    /// Held for a comparison, or to read the counts.
+    /// Locked only for a comparison, or to read the counts.
     disagreements: Mutex<Disagreements>,
-    /// Held for a comparison.
+    /// Locked only for a comparison.
     initial_sync: Mutex<InitialSync>,
     is_complete: AtomicBool,
     context: ClusterContext,
 }
 
-/// What rows say beside what discovery knows.
+/// The roster's inputs other than discovery's view.
 pub struct ClusterContext {
-    /// How far others' clocks are ahead.
+    /// The peers' clock skews.
     pub skews: Arc<ClockSkews>,
-    /// Whether the trust list in force has taken a node's id.
+    /// Whether the current trust list revokes a node.
     pub(crate) revoked: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
-    /// Whose counters the metrics show.
+    /// The source of the membership metrics.
     pub discovery: Option<Discovery>,
-    /// Where members are reached, and where not.
+    /// The members' working and failed addresses.
     pub addresses: AddressBook,
-    /// Whether there is somebody to be found.
+    /// Whether there may be peers to discover.
     pub looks: bool,
 }
 
 impl ClusterContext {
-    /// Of a member that takes part. `looks` says whether there is somebody to be found.
+    /// Creates the context of a running member. `looks` is whether there may be peers to discover.
     pub fn new(
         skews: &Arc<ClockSkews>,
         credentials: &Credentials,
@@ -80,29 +79,34 @@ impl ClusterContext {
     }
 }
 
-/// The nodes whose state this gateway knows better than gossip.
+/// The standings for which this gateway's own calls override gossip.
 type StandingOverrides = BTreeMap<NodeId, Standing>;
 
 struct Snapshot {
     view: Arc<ClusterView>,
-    corrected: StandingOverrides,
+    overrides: StandingOverrides,
     roster: Arc<Roster>,
-    /// Those of the roster, and of the members that are still awaited.
+    /// The models of the roster, and of the members that are still awaited.
     models: Arc<[ModelInfo]>,
 }
 
 impl ClusterState {
-    /// Begins with a view; `balancer` learns of the nodes.
+    /// Creates the state from an initial view, and passes its nodes to `balancer`.
     pub fn new(
         view: Arc<ClusterView>,
         balancer: Option<Arc<Balancer>>,
         context: ClusterContext,
     ) -> Arc<Self> {
-        let corrected = StandingOverrides::new();
-        let roster = Arc::new(roster(&view, &corrected, &context));
+        let overrides = StandingOverrides::new();
+        let roster = Arc::new(roster(&view, &overrides, &context));
         let whole = with_awaited(&roster, &context);
         let cluster_state = Self {
-            now: ArcSwap::from_pointee(Snapshot { view, corrected, roster, models: whole.shared_models() }),
+            snapshot: ArcSwap::from_pointee(Snapshot {
+                view,
+                overrides,
+                roster,
+                models: whole.shared_models(),
+            }),
             changed: watch::Sender::new(()),
             balancer,
             disagreements: Mutex::default(),
@@ -110,80 +114,79 @@ impl ClusterState {
             is_complete: AtomicBool::new(false),
             context,
         };
-        cluster_state.inform(&whole);
+        cluster_state.update_balancer(&whole);
         Arc::new(cluster_state)
     }
 
-    /// Keeps up with discovery until it ends.
+    /// Applies each new view, until discovery stops.
     pub async fn follow(self: Arc<Self>, mut views: watch::Receiver<Arc<ClusterView>>) -> &'static str {
         loop {
-            self.take(Arc::clone(&views.borrow_and_update()));
+            self.apply_view(Arc::clone(&views.borrow_and_update()));
             loop {
                 tokio::select! {
                     changed = views.changed() => match changed {
                         Ok(()) => break,
                         Err(_) => return "discovery",
                     },
-                    () = sleep(COMPARE_EVERY), if self.balancer.is_some() => self.compare(),
+                    () = sleep(COMPARE_INTERVAL), if self.balancer.is_some() => self.compare(),
                 }
             }
         }
     }
 
-    /// Takes over a view.
-    fn take(&self, view: Arc<ClusterView>) {
-        self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner).saw(&view, Instant::now());
-        let corrected = self.judge(&view);
-        let roster = Arc::new(roster(&view, &corrected, &self.context));
-        // The balancer first: whoever reads here that a node serves a model can send it calls.
+    fn apply_view(&self, view: Arc<ClusterView>) {
+        self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner).observe(&view, Instant::now());
+        let overrides = self.judge(&view);
+        let roster = Arc::new(roster(&view, &overrides, &self.context));
+        // Update the balancer first, so that any node that a reader sees serving a model can be called.
         let whole = with_awaited(&roster, &self.context);
-        self.inform(&whole);
-        self.now.store(Arc::new(Snapshot { view, corrected, roster, models: whole.shared_models() }));
+        self.update_balancer(&whole);
+        self.snapshot.store(Arc::new(Snapshot { view, overrides, roster, models: whole.shared_models() }));
         self.changed.send_replace(());
     }
 
-    /// Looks whether own evidence says something else of the same view than it did.
+    /// Reapplies the current view if the call statistics lead to different overrides.
     fn compare(&self) {
-        let now = self.now.load();
-        if self.judge(&now.view) != now.corrected {
-            self.take(Arc::clone(&now.view));
+        let snapshot = self.snapshot.load();
+        if self.judge(&snapshot.view) != snapshot.overrides {
+            self.apply_view(Arc::clone(&snapshot.view));
         }
     }
 
-    /// Compares what gossip says of each member's state with what own calls to it came to.
+    /// Compares each member's gossiped standing with the results of our calls to it.
     fn judge(&self, view: &ClusterView) -> StandingOverrides {
         let statistics = self.statistics();
         let now = Instant::now().into_std();
         let mut disagreements = self.disagreements.lock().unwrap_or_else(PoisonError::into_inner);
         disagreements.retain(|node| view.members.contains_key(&node));
-        let mut corrected = StandingOverrides::new();
+        let mut overrides = StandingOverrides::new();
         for member in view.members.values().filter(|member| member.node != view.own) {
             let gossip = standing(member, &self.context);
-            // Calls to one that is leaving fail by its own will.
+            // Calls to a draining member are expected to fail.
             let own = statistics.get(&member.node).filter(|_| !member.draining);
             let (judged, disagreement) = disagreements.judge(member.node, gossip, own, now);
             if judged != gossip {
-                corrected.insert(member.node, judged);
+                overrides.insert(member.node, judged);
             }
             if let Some(disagreement) = disagreement {
                 log_disagreement(member, disagreement);
             }
         }
-        corrected
+        overrides
     }
 
-    fn inform(&self, roster: &Roster) {
+    fn update_balancer(&self, roster: &Roster) {
         if let Some(balancer) = &self.balancer {
             balancer.update(roster.nodes(), Instant::now().into_std());
         }
     }
 
-    /// What this member's view of the cluster comes from, and what it heard goes to; `None` in tests.
+    /// Returns the discovery handle, which is `None` only in tests.
     pub fn discovery(&self) -> Option<&Discovery> {
         self.context.discovery.as_ref()
     }
 
-    /// How this process follows its cluster, in numbers.
+    /// Returns the membership metrics.
     pub fn membership(&self) -> Option<MembershipReport> {
         let discovery = self.discovery()?;
         let counters = discovery.counters();
@@ -199,14 +202,14 @@ impl ClusterState {
         })
     }
 
-    /// Models and numbers; times since members were seen are those of its making.
+    /// Returns the current roster. Its last-seen times are relative to when it was built.
     pub fn roster(&self) -> Arc<Roster> {
-        Arc::clone(&self.now.load().roster)
+        Arc::clone(&self.snapshot.load().roster)
     }
 
     /// Returns the cluster's models. Those of a member that has not returned since this one's start are unavailable.
     pub fn models(&self) -> Arc<[ModelInfo]> {
-        Arc::clone(&self.now.load().models)
+        Arc::clone(&self.snapshot.load().models)
     }
 
     /// Returns whether this is a member of the previous run, which may not be listed yet.
@@ -219,20 +222,20 @@ impl ClusterState {
         (self.context.revoked)(node)
     }
 
-    /// Whether every member was heard of that there is; for good, once it is so.
+    /// Whether initial discovery has found all members. Once true, it stays true.
     pub fn is_complete(&self) -> bool {
         if !self.is_complete.load(Ordering::Relaxed) {
             let initial_sync = *self.initial_sync.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_complete = initial_sync.is_complete(&self.now.load().view, Instant::now());
+            let is_complete = initial_sync.is_complete(&self.snapshot.load().view, Instant::now());
             self.is_complete.store(is_complete, Ordering::Relaxed);
         }
         self.is_complete.load(Ordering::Relaxed)
     }
 
-    /// The member list at this moment, as much of it as fits a response.
+    /// Returns the current member list, shortened to fit a response.
     pub fn members(&self) -> MembersResult {
-        let now = self.now.load();
-        let mut list = roster(&now.view, &now.corrected, &self.context).members(&self.statistics());
+        let snapshot = self.snapshot.load();
+        let mut list = roster(&snapshot.view, &snapshot.overrides, &self.context).members(&self.statistics());
         shorten_members(&mut list, ANSWER_LIST_BYTES_MAX);
         list
     }
@@ -242,7 +245,7 @@ impl ClusterState {
         self.context.addresses.links().report()
     }
 
-    /// Told at every change of the roster.
+    /// Subscribes to roster changes.
     pub fn changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -253,7 +256,7 @@ impl ClusterState {
     }
 }
 
-/// Whoever lost its id is no longer called, also before gossip has noticed that nobody talks to it any more.
+/// Returns a member's standing. A revocation applies immediately, before gossip notices that the member is cut off.
 fn standing(member: &Member, context: &ClusterContext) -> Standing {
     if (context.revoked)(member.node) { Standing::Revoked } else { member.standing }
 }
@@ -273,7 +276,7 @@ fn log_disagreement(member: &Member, disagreement: Disagreement) {
     }
 }
 
-/// What discovery did not take since the start, by reason.
+/// Returns the counts of inputs that discovery has rejected since startup, by reason.
 fn rejected(counters: &Counters) -> Vec<(&'static str, u64)> {
     let gossip = &counters.gossip;
     vec![
@@ -292,13 +295,13 @@ fn rejected(counters: &Counters) -> Vec<(&'static str, u64)> {
     ]
 }
 
-/// Adds the members of the previous run that have not been heard yet, as down. Only requests see them so: a standby or a
-/// job must not be taken over from a member that has had no time to respond.
+/// Adds the members of the previous run that have not been seen yet, as down. Only request handling uses the result: a
+/// standby or a job must not be taken over from a member that has had no time to respond.
 fn with_awaited(roster: &Arc<Roster>, context: &ClusterContext) -> Arc<Roster> {
-    let is_heard = |node| roster.rows().iter().any(|row| row.node == node && row.member.is_some());
+    let is_seen = |node| roster.rows().iter().any(|row| row.node == node && row.member.is_some());
     let awaited = context.discovery.iter().flat_map(Discovery::awaited);
     let mut awaited =
-        awaited.filter(|member| !is_heard(member.node) && !(context.revoked)(member.node)).peekable();
+        awaited.filter(|member| !is_seen(member.node) && !(context.revoked)(member.node)).peekable();
     if awaited.peek().is_none() {
         return Arc::clone(roster);
     }
@@ -310,7 +313,7 @@ fn with_awaited(roster: &Arc<Roster>, context: &ClusterContext) -> Arc<Roster> {
     Arc::new(Roster::new(list))
 }
 
-fn roster(view: &ClusterView, corrected: &StandingOverrides, context: &ClusterContext) -> Roster {
+fn roster(view: &ClusterView, overrides: &StandingOverrides, context: &ClusterContext) -> Roster {
     let now = Instant::now();
     Roster::new(MembersResult {
         cluster: view.cluster,
@@ -319,8 +322,8 @@ fn roster(view: &ClusterView, corrected: &StandingOverrides, context: &ClusterCo
             .members
             .values()
             .map(|member| {
-                let known_better = corrected.get(&member.node).copied();
-                let standing = known_better.unwrap_or_else(|| standing(member, context));
+                let overridden = overrides.get(&member.node).copied();
+                let standing = overridden.unwrap_or_else(|| standing(member, context));
                 MemberRow { state: standing.as_str().to_owned(), ..row(member, view.own, context, now) }
             })
             .collect(),
@@ -328,7 +331,7 @@ fn roster(view: &ClusterView, corrected: &StandingOverrides, context: &ClusterCo
 }
 
 fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> MemberRow {
-    // What gossip says of load, leaving, cordon and trust is newer than what the member said of itself over its connection.
+    // Gossip has fresher load, drain, cordon and trust values than the state that was fetched from the member.
     let state = member.state.clone().map(|mut state| {
         state.load = member.load;
         state.draining = member.draining;
@@ -341,7 +344,7 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
     MemberRow {
         node: member.node,
         name: state.as_ref().map(|state| state.name.clone()).unwrap_or_default(),
-        // Commands and clients dial this address, and those of earlier releases no other.
+        // Commands and clients dial this address. Those of earlier releases try no other.
         address: context.addresses.detour(announced).unwrap_or(member.address),
         state: standing(member, context).as_str().to_owned(),
         role: state.as_ref().map(|state| state.role),
@@ -413,30 +416,30 @@ mod tests {
     async fn the_list_is_complete_when_nobody_more_comes_and_all_have_said_what_they_serve() {
         let pass = |ms| tokio::time::advance(Duration::from_millis(ms));
         let looking = || ClusterContext { looks: true, ..context(Arc::default(), None) };
-        let nobody = || {
+        let empty_view = || {
             Arc::new(ClusterView {
                 members: BTreeMap::new(),
                 ..ClusterView::clone(&view(Standing::Alive, 0))
             })
         };
         assert!(
-            ClusterState::new(nobody(), None, context(Arc::default(), None)).is_complete(),
+            ClusterState::new(empty_view(), None, context(Arc::default(), None)).is_complete(),
             "nobody to look for"
         );
 
-        let cluster_state = ClusterState::new(nobody(), None, looking());
+        let cluster_state = ClusterState::new(empty_view(), None, looking());
         pass(1_000).await;
         let mut silent = ClusterView::clone(&view(Standing::Alive, 0));
         silent.members.values_mut().for_each(|member| Arc::make_mut(member).state = None);
-        cluster_state.take(Arc::new(silent));
+        cluster_state.apply_view(Arc::new(silent));
         pass(5_000).await;
         assert!(!cluster_state.is_complete(), "it has not said what it serves");
-        cluster_state.take(view(Standing::Alive, 0));
+        cluster_state.apply_view(view(Standing::Alive, 0));
         assert!(cluster_state.is_complete());
-        cluster_state.take(nobody());
+        cluster_state.apply_view(empty_view());
         assert!(cluster_state.is_complete(), "once and for good");
 
-        let alone = ClusterState::new(nobody(), None, looking());
+        let alone = ClusterState::new(empty_view(), None, looking());
         assert!(!alone.is_complete());
         pass(2_000).await;
         assert!(alone.is_complete());
@@ -482,7 +485,7 @@ mod tests {
         Arc::new(Balancer::new(Balancing::default(), &mut rand::rng(), now))
     }
 
-    fn answers(balancer: &Balancer) {
+    fn record_response(balancer: &Balancer) {
         let add = "add".parse().expect("a name");
         let now = || Instant::now().into_std();
         let lease = balancer.lease(Wanted::Model(&add, None), &[], now()).expect("it serves");
@@ -498,7 +501,7 @@ mod tests {
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(Arc::clone(&cluster_state).follow(views));
         let mut changed = cluster_state.changed();
-        answers(&balancer);
+        record_response(&balancer);
         sender.send_replace(view(Standing::Down, 0));
         while cluster_state.members().members[0].state == "alive" {
             changed.changed().await.expect("the roster is there");

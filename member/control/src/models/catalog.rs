@@ -1,4 +1,4 @@
-//! The catalogue of this member's models, compared with those of the others. Blocks: it reads files.
+//! The catalogue of this member's models, reconciled with those of its peers. Does blocking file I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,64 +33,64 @@ use super::{
 };
 use crate::data_dir::state_directory;
 
-/// Bytes that are hashed at a time: the others hear of small models before a large one is read.
-const HASHED_AT_ONCE: u64 = 64 << 20;
+/// Hashing budget per pass, so that small models are announced before a large one is read.
+const HASH_BYTES_PER_PASS: u64 = 64 << 20;
 
 pub(super) type VersionKey = (ModelName, ModelVersion);
 
-/// Whether this is why a version does not serve: an order, and no trouble.
+/// Whether `reason` means that a version was removed deliberately, rather than that it failed.
 #[must_use]
 pub fn is_by_removal(reason: &str) -> bool {
     reason.contains(REMOVED)
 }
 
-/// What is known now.
+/// The inputs of one reconciliation pass.
 pub(crate) struct Situation {
     pub roster: Arc<Roster>,
-    /// What serves here.
+    /// The files of the versions served locally.
     pub files: Vec<Arc<VersionFiles>>,
     pub models: Vec<ModelInfo>,
-    /// Every version in the repository; `None` before the node has looked.
+    /// Every version in the repository, or `None` before the node's first scan.
     pub versions: Option<Arc<Vec<RepositoryVersion>>>,
-    /// Copies that have just come.
+    /// Newly fetched replicas.
     pub(crate) arrived: Vec<StoredCopy>,
     /// Another member's desired state.
     pub heard: Vec<DesiredModel>,
-    /// Whether the desired states of all members have been heard.
+    /// Whether the desired states of all members have been fetched.
     pub is_synced: bool,
-    /// What people want.
+    /// Pending operator commands.
     pub requests: Vec<Request>,
     /// The pipelines that serve here.
     pub(crate) pipelines: Vec<SharedPipeline>,
     /// The versions that recipes of stations pin.
     pub(crate) station_pins: Vec<(ModelName, ModelVersion)>,
     pub server: Arc<PieceServer>,
-    /// Whether no member has been missing for long.
+    /// Whether a long time has passed since any member was missing.
     pub is_settled: bool,
-    /// What the models took until now, and of how many sessions.
+    /// The cumulative usage of each model, and the node's number of sessions.
     pub(crate) usage: (Vec<ModelUsage>, u32),
     pub now: Instant,
 }
 
-/// What follows from it.
+/// The outputs of one reconciliation pass.
 pub(crate) struct Decision {
-    /// What the others are told.
+    /// The state to announce to peers.
     pub shared: SharedModels,
-    /// What the node is told.
+    /// The replicas and withheld versions for the local node.
     pub cluster: ClusterModels,
-    /// What can be given away.
+    /// The versions that peers can fetch.
     pub(crate) sources: BTreeMap<ContentHash, VersionSource>,
     pub fetch: Vec<Wanted>,
-    /// What a person has to look after.
+    /// A problem that needs an operator.
     pub problem: Option<String>,
     pub diagnostics: Vec<Diagnostic>,
-    /// The desired state, where it has changed.
+    /// The desired state, if it has changed.
     pub desired: Option<Arc<DesiredState>>,
-    /// Responses to commands. They are sent once the others can hear of what they say.
+    /// Responses to commands, to be sent once their effects are visible to peers.
     pub(super) replies: Vec<Reply>,
     /// Whether there is more to be hashed.
     pub(crate) is_unfinished: bool,
-    /// What people want of models that are not hashed yet.
+    /// Commands deferred until the desired state is synced and their model is hashed.
     pub waiting: Vec<Request>,
 }
 
@@ -99,7 +99,7 @@ pub struct Catalog {
     pub(super) own: NodeId,
     memory_bytes: u64,
     labels: BTreeMap<String, String>,
-    /// Where people put models.
+    /// The user-managed model repository.
     repository: PathBuf,
     /// The directory with this member's audit log.
     log: PathBuf,
@@ -107,41 +107,41 @@ pub struct Catalog {
     pub(super) stored: Vec<StoredCopy>,
     pub(super) known: KnownModels,
     pub(super) records: Records,
-    /// Both as they are on the disk.
+    /// `known` and `records` as last persisted.
     saved: (KnownModels, Records),
-    /// The desired state that the others were told of, and its hash.
+    /// The last published desired state, and its hash.
     published: Option<(Arc<DesiredState>, ContentHash)>,
     /// Every version in the repository, as last seen.
     versions: Arc<Vec<RepositoryVersion>>,
     late_rollouts: LateRollouts,
-    /// Of what people put into the repository.
-    manifests: BTreeMap<VersionKey, Hashed>,
+    /// The manifests of the versions in the repository.
+    manifests: BTreeMap<VersionKey, HashedVersion>,
     loads: ModelLoads,
     pipelines: LocalPipelines,
     old_versions: usize,
 }
 
 /// A version in the repository whose files were hashed.
-struct Hashed {
-    /// As the node told of it.
-    of: Arc<VersionFiles>,
-    /// All of its files, by their paths for every member.
+struct HashedVersion {
+    /// The files as the node reported them.
+    source: Arc<VersionFiles>,
+    /// All files of the version, by manifest path.
     files: Arc<BTreeMap<String, PathBuf>>,
-    /// `None` where one of them cannot be read.
+    /// `None` if a file cannot be read.
     manifest: Option<Arc<Manifest>>,
 }
 
 impl Catalog {
-    /// Reads what is there from the last run. `memory_bytes` is what models may take; 0 does not limit them.
+    /// Loads the state of the previous run. `memory_bytes` is the memory limit for models, or 0 for no limit.
     ///
     /// # Errors
-    /// The directory cannot be used.
+    /// The replica directory cannot be used.
     pub fn open(config: &Config, own: NodeId, memory_bytes: u64) -> io::Result<Self> {
         let (store, stored) = Store::open(&config.data_dir().join(COPIES_DIRECTORY))?;
         let known = KnownModels::load(store.directory());
         let mut records = Records::load(store.directory())?;
         let saved = (known.clone(), records.clone());
-        // A repository that cannot be read is the node's to report.
+        // The node reports an unreadable repository.
         let versions = lineside_node::repository_versions(&config.models_dir()).unwrap_or_default();
         records.files.observe(&stamped(&versions), &records.desired);
         Ok(Self {
@@ -173,7 +173,7 @@ impl Catalog {
         replica.map(|stored| &stored.repository).or(is_own.then_some(&self.repository)).cloned()
     }
 
-    /// What the node begins with, before anything is heard of the others.
+    /// Returns the node's initial models, before any peer is known.
     pub fn at_start(&self) -> ClusterModels {
         let copies: Vec<_> = self.stored.iter().map(|stored| stored.copy.clone()).collect();
         self.cluster_models(&plan(self.own(&copies, &[], &BTreeMap::new(), false), &[]), &BTreeSet::new())
@@ -202,21 +202,21 @@ impl Catalog {
         }
     }
 
-    /// Takes in what is known now, does what has to be done on the disk, and says what follows.
+    /// Runs one reconciliation pass, including its changes on disk.
     pub(crate) fn decide(&mut self, mut situation: Situation) -> Decision {
-        self.take_in(&mut situation);
+        self.ingest(&mut situation);
         let Situation { roster, files, models, requests, server, is_settled, usage, now, .. } = situation;
         let in_repository = stamped(&self.versions);
         self.records.files.observe(&in_repository, &self.records.desired);
         situation.heard.iter().for_each(|model| self.records.desired.merge(model));
         let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
-        // Not before the desired state: earlier releases pass a rollback on as a removal, which would delete files.
+        // Wait for the desired state: earlier releases relay a rollback as a removal, which would delete files.
         if situation.is_synced {
             self.known.merge(members.iter().flat_map(|member| &member.shared.removals), now_ms());
         }
         let is_unfinished = self.hash(&files);
         let serving = self.serving(&files);
-        self.loads.look(usage, &serving, &members, (self.own, is_settled, now));
+        self.loads.update(usage, &serving, &members, (self.own, is_settled, now));
         let mut copies = self.copies(&files, &models, &members);
         let idle = idle(&in_repository, &copies);
         if situation.is_synced {
@@ -231,9 +231,9 @@ impl Catalog {
             requests.into_iter().partition(|request| situation.is_synced && is_hashed(request.name()));
         let mut replies = Vec::new();
         for request in requests {
-            replies.push(self.carry_out(request, (&copies, &idle), &members, &roster, &server));
+            replies.push(self.execute(request, (&copies, &idle), &members, &roster, &server));
             copies = self.copies(&files, &models, &members);
-            // At once, for the members of earlier releases.
+            // Reconcile immediately, for members of earlier releases.
             let inventory = Inventory::new(self.own, &copies, &idle, &members);
             self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
         }
@@ -242,7 +242,7 @@ impl Catalog {
         let pipelines = self.announced_pipelines(&copies, situation.pipelines);
         let own = self.own(&copies, &pipelines, &idle, is_settled);
         let mut plan = plan(Own { station_pins: &situation.station_pins, ..own }, &members);
-        // Before anything is deleted or confirmed.
+        // Persist before anything is deleted or confirmed.
         let unsaved = self.save().err().map(|error| {
             replies.iter_mut().for_each(|reply| reply.fail_unsaved(&error));
             let message = format!("the desired state of models cannot be written to its disk: {error}");
@@ -271,7 +271,7 @@ impl Catalog {
         };
         let (problem, mut diagnostics) =
             (differences.conflict(), differences.diagnostics(&mut self.records.files));
-        // All members find the same, so one reports it.
+        // All members reach the same result, so only one reports it.
         if situation.is_synced && members.iter().all(|member| !member.is_present || self.own <= member.node) {
             diagnostics.extend(differences.without_replica());
         }
@@ -310,8 +310,8 @@ impl Catalog {
         self.pipelines.announced(loaded, copies, &self.versions, is_withheld, desired)
     }
 
-    /// Takes over the copies that have arrived and the listing of the repository, and drops pushes that were abandoned.
-    fn take_in(&mut self, Situation { arrived, versions, server, .. }: &mut Situation) {
+    /// Records new replicas and the repository listing, and drops abandoned pushes.
+    fn ingest(&mut self, Situation { arrived, versions, server, .. }: &mut Situation) {
         for arrived in arrived.drain(..) {
             self.stored.retain(|stored| stored.repository != arrived.repository);
             self.stored.push(arrived);
@@ -319,18 +319,18 @@ impl Catalog {
         if let Some(versions) = versions.take() {
             self.versions = versions;
         }
-        let given_up: Vec<_> =
-            server.offered().values().filter(|offered| offered.is_given_up()).cloned().collect();
-        for offered in given_up {
+        let abandoned: Vec<_> =
+            server.offered().values().filter(|offered| offered.is_abandoned()).cloned().collect();
+        for offered in abandoned {
             server.offered().remove(&offered.partial.copy.manifest);
             offered.partial.abandon();
         }
     }
 
-    /// Deletes what the plan has no use for.
+    /// Deletes the replicas and partial downloads that the plan does not need.
     fn clean_up(&mut self, plan: &mut Plan, server: &PieceServer, is_settled: bool) {
         let Records { desired, files } = &self.records;
-        // A file that is here may still be loaded, or wait for an order to be.
+        // Do not fetch a version that exists locally: it may be loading, or waiting for an explicit load.
         plan.fetch.retain(|Wanted { copy, .. }| {
             files.withheld(desired, &copy.name, copy.version).is_some()
                 || !self.known.has_file(&self.repository, copy)
@@ -346,7 +346,7 @@ impl Catalog {
         }
     }
 
-    /// Writes what has changed for the next start.
+    /// Persists any changed state.
     fn save(&mut self) -> io::Result<()> {
         if self.records != self.saved.1 {
             self.records.save(self.store.directory())?;
@@ -359,7 +359,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The desired state, if it differs from the one that the others were told of.
+    /// Returns the desired state if it has changed since it was last published.
     fn publish(&mut self) -> Option<Arc<DesiredState>> {
         let desired = &self.records.desired;
         if self.published.as_ref().is_some_and(|(published, _)| **published == *desired) {
@@ -386,22 +386,23 @@ impl Catalog {
         }
     }
 
-    /// Hashes what is new in the repository, the smallest first; gives whether some is left for the next time.
+    /// Hashes new repository versions, smallest first. Returns whether any remain for the next pass.
     fn hash(&mut self, files: &[Arc<VersionFiles>]) -> bool {
         let by_hand = || files.iter().filter(|files| !files.is_copy);
-        self.manifests.retain(|_, known| by_hand().any(|files| *files == known.of));
+        self.manifests.retain(|_, known| by_hand().any(|files| *files == known.source));
         let is_new = |files: &&Arc<VersionFiles>| !self.manifests.contains_key(&key(files));
         let mut new: Vec<_> = by_hand().filter(is_new).cloned().collect();
         new.sort_by_key(|files| files.bytes());
-        let mut left = HASHED_AT_ONCE;
+        let mut left = HASH_BYTES_PER_PASS;
         for (done, files) in new.iter().enumerate() {
             let all = Arc::new(files.with_weights());
             let manifest = Manifest::of_files(&all).inspect_err(|error| {
                 tracing::warn!(model = %files.name, version = %files.version, %error, "a model is not shared");
             });
-            // One that failed is tried again when its files change.
+            // A version that failed to hash is retried when its files change.
             let manifest = manifest.ok().map(Arc::new);
-            self.manifests.insert(key(files), Hashed { of: Arc::clone(files), files: all, manifest });
+            self.manifests
+                .insert(key(files), HashedVersion { source: Arc::clone(files), files: all, manifest });
             left = left.saturating_sub(files.bytes());
             if left == 0 {
                 return done + 1 < new.len();
@@ -410,20 +411,20 @@ impl Catalog {
         false
     }
 
-    /// The versions that serve here, by their contents.
+    /// Returns the locally served versions with their manifest hashes.
     fn serving<'a>(&self, files: &'a [Arc<VersionFiles>]) -> Vec<ServingVersion<'a>> {
         let serving = files.iter().filter_map(|files| {
             let by_hand = self.manifests.get(&key(files)).filter(|_| !files.is_copy);
             let manifest = match by_hand {
                 Some(hashed) => hashed.manifest.as_ref()?.hash(),
-                None => self.stored.iter().find(|stored| is_of(files, stored))?.copy.manifest,
+                None => self.stored.iter().find(|stored| belongs_to(files, stored))?.copy.manifest,
             };
             Some(ServingVersion { files, manifest })
         });
         serving.collect()
     }
 
-    /// What is here, as the others are told of it.
+    /// Describes the local versions for announcement to peers.
     fn copies(
         &mut self,
         files: &[Arc<VersionFiles>],
@@ -436,8 +437,8 @@ impl Catalog {
         };
         self.pipelines.follow(&self.stored);
         let mut copies = Vec::new();
-        for ((name, version), Hashed { of: files, manifest, .. }) in &self.manifests {
-            // The model's own file, whatever its form: its settings may stay when somebody deletes it.
+        for ((name, version), HashedVersion { source: files, manifest, .. }) in &self.manifests {
+            // Track the model file itself, in any format, because its settings may remain after a user deletes it.
             let own = files.files.range("version/".to_owned()..).next().map(|(_, file)| file);
             let has_graph = manifest.as_ref().is_some_and(|manifest| manifest.document().has_graph());
             let usual: &[&str] = if has_graph {
@@ -453,7 +454,7 @@ impl Catalog {
             let KnownVersion { origin, since_ms, changed_ms, .. } =
                 self.known.found(found, others, self.own, now_ms()).clone();
             let (wanted, why_more) = self.loads.copies(name, files.copies);
-            let mut told = ModelCopy {
+            let mut entry = ModelCopy {
                 name: name.clone(),
                 version: *version,
                 manifest: manifest.hash(),
@@ -469,37 +470,37 @@ impl Catalog {
                 serves: true,
                 why_more,
             };
-            self.pipelines.describe(&mut told, manifest.document());
-            copies.push(told);
+            self.pipelines.describe(&mut entry, manifest.document());
+            copies.push(entry);
         }
         for stored @ StoredCopy { copy, .. } in &self.stored {
-            let serving = files.iter().find(|files| is_of(files, stored));
+            let serving = files.iter().find(|files| belongs_to(files, stored));
             let memory_bytes = memory(&copy.name, copy.version).max(copy.memory_bytes);
-            let mut told = ModelCopy { memory_bytes, serves: serving.is_some(), ..copy.clone() };
-            // Its own settings say how many machines shall have it, and which.
+            let mut entry = ModelCopy { memory_bytes, serves: serving.is_some(), ..copy.clone() };
+            // The version's own settings determine its replica count and placement.
             if let Some(files) = serving {
-                (told.copies, told.why_more) = self.loads.copies(&copy.name, files.copies);
-                told.place.clone_from(&files.place);
+                (entry.copies, entry.why_more) = self.loads.copies(&copy.name, files.copies);
+                entry.place.clone_from(&files.place);
             }
-            self.pipelines.describe(&mut told, stored.manifest.document());
-            copies.push(told);
+            self.pipelines.describe(&mut entry, stored.manifest.document());
+            copies.push(entry);
         }
         copies
     }
 
-    pub(super) fn note_change(&self, model: &ModelName, by: &str, how: &str) {
+    pub(super) fn audit_change(&self, model: &ModelName, by: &str, how: &str) {
         AuditLog::new(self.log.clone()).note_blocking(AuditEvent::ModelChanged, model.as_str(), by, how);
     }
 
-    /// Writes down who brought a version into the cluster. `by` is who called, `of` for whom, where that is another one.
-    pub(super) fn note_model(
+    /// Records a push in the audit log. `by` is the caller, which may be acting `on_behalf_of` a user.
+    pub(super) fn audit_push(
         &self,
         model: (&ModelName, ModelVersion, ContentHash),
-        of: Option<&str>,
+        on_behalf_of: Option<&str>,
         by: &str,
     ) {
-        let who = of.map_or_else(|| by.to_owned(), |of| format!("{of}, by way of {by}"));
-        if let Err(error) = lineside_certs::note_model(&self.log, model, &who, wall_clock()) {
+        let author = on_behalf_of.map_or_else(|| by.to_owned(), |user| format!("{user}, by way of {by}"));
+        if let Err(error) = lineside_certs::note_model(&self.log, model, &author, wall_clock()) {
             tracing::error!(%error, "the audit log cannot be written");
         }
     }
@@ -513,7 +514,7 @@ impl Catalog {
         }
     }
 
-    /// What the node is to serve. The versions in `late` wait for the one that their rollout compares them with.
+    /// Returns what the node should serve. The versions in `late` wait for the baseline of their rollout.
     fn cluster_models(&self, plan: &Plan, late: &BTreeSet<VersionKey>) -> ClusterModels {
         fn id(copy: &ModelCopy) -> (&ModelName, ModelVersion, ContentHash) {
             (&copy.name, copy.version, copy.manifest)
@@ -534,7 +535,7 @@ impl Catalog {
     }
 
     fn sources(&self) -> BTreeMap<ContentHash, VersionSource> {
-        let by_hand = self.manifests.values().filter_map(|Hashed { files, manifest, .. }| {
+        let by_hand = self.manifests.values().filter_map(|HashedVersion { files, manifest, .. }| {
             Some(VersionSource { manifest: Arc::clone(manifest.as_ref()?), files: Arc::clone(files) })
         });
         let stored = self.stored.iter().map(|stored| {
@@ -546,8 +547,8 @@ impl Catalog {
     }
 }
 
-/// Whether files that serve are those of this copy.
-fn is_of(files: &VersionFiles, stored: &StoredCopy) -> bool {
+/// Whether the served `files` belong to this replica.
+fn belongs_to(files: &VersionFiles, stored: &StoredCopy) -> bool {
     // Names first: paths take far longer to compare, and this runs for every pair.
     files.is_copy
         && files.name == stored.copy.name
@@ -558,7 +559,7 @@ fn key(files: &VersionFiles) -> VersionKey {
     (files.name.clone(), files.version)
 }
 
-/// The other members that take part.
+/// Returns the other present members.
 fn machines<'a>(members: &[ListedMember<'a>], own: NodeId) -> Vec<Machine<'a>> {
     let present = members.iter().filter(|member| member.is_present && member.node != own);
     present.map(|member| Machine { node: member.node, shared: member.shared }).collect()

@@ -12,19 +12,19 @@ use lineside_wire::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-/// The file, beside the replicas.
+/// The file name, in the replica directory.
 const FILE: &str = "desired.json";
 
-/// Longest file that is read, in bytes: every model with all its versions and its whole history.
+/// Enough for every model with all its versions and its whole history.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Timeout for one member's whole state. Commands wait meanwhile.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before a member is asked again whose state did not arrive.
+/// Delay before retrying a member whose state could not be fetched.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Most hashes of states that are remembered as merged: one for each member of the largest cluster.
+/// How many merged state hashes are remembered: one per member of the largest cluster.
 const MERGED_MAX: usize = 256;
 
 /// The contents of the file.
@@ -55,9 +55,9 @@ impl Records {
 pub(super) struct DesiredSync {
     own: NodeId,
     mesh: Mesh,
-    /// Hashes of states that this member's own contains.
+    /// Hashes of the states that the local state already includes.
     merged: VecDeque<ContentHash>,
-    /// Members whose state did not arrive, and when.
+    /// Members whose state could not be fetched, and when.
     failed: Vec<(NodeId, Instant)>,
 }
 
@@ -66,21 +66,21 @@ impl DesiredSync {
         Self { own, mesh, merged: VecDeque::new(), failed: Vec::new() }
     }
 
-    /// Notes that this member's state contains the one with this hash.
-    pub(super) fn contains(&mut self, digest: ContentHash) {
+    /// Records that the local state includes the state with this hash.
+    pub(super) fn mark_merged(&mut self, digest: ContentHash) {
         self.merged.retain(|merged| *merged != digest);
         self.merged.push_front(digest);
         self.merged.truncate(MERGED_MAX);
     }
 
-    /// Fetches one state that is new: after a merge, those of the others are usually new no longer.
+    /// Fetches a single unmerged state. Merging it usually makes fetching the others unnecessary.
     pub(super) async fn fetch(&mut self, roster: &Roster) -> Vec<DesiredModel> {
         self.failed.retain(|(_, at)| at.elapsed() < RETRY_AFTER);
         let Some((row, digest)) = self.next(roster) else { return Vec::new() };
         let to = Destination { node: row.node, address: row.address };
         match timeout(FETCH_TIMEOUT, self.pages(to)).await.unwrap_or_else(|_| Err("timeout".to_owned())) {
             Ok(models) => {
-                self.contains(digest);
+                self.mark_merged(digest);
                 models
             }
             Err(reason) => {
@@ -96,11 +96,11 @@ impl DesiredSync {
         self.next(roster).is_some()
     }
 
-    /// Whether every member that answers has been heard.
+    /// Whether the state of every responsive member has been merged.
     pub(super) fn is_complete(&self, roster: &Roster) -> bool {
         // A greeting that was too long has revision 0, and leaves the shared models out.
-        let is_cut = |row: &MemberRow| row.member.as_ref().is_none_or(|member| member.revision == 0);
-        !self.has_more(roster) && !self.others(roster).any(is_cut)
+        let is_truncated = |row: &MemberRow| row.member.as_ref().is_none_or(|member| member.revision == 0);
+        !self.has_more(roster) && !self.others(roster).any(is_truncated)
     }
 
     fn others<'a>(&self, roster: &'a Roster) -> impl Iterator<Item = &'a MemberRow> + use<'a> {

@@ -1,4 +1,4 @@
-//! Looks again whenever something has changed, tells the others, and has one version after another fetched.
+//! The reconciliation loop: runs the catalogue on every change, announces the result, and drives the downloads.
 
 use std::{io, sync::Arc, thread, time::Duration};
 
@@ -25,24 +25,24 @@ use super::{
 };
 use crate::cluster::{local_member::LocalMember, state::ClusterState};
 
-/// How often it is looked without a reason: files that do not serve are changed without a word.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Interval between passes when nothing triggers one. Changes to files that are not being served raise no event.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Shortest time between two looks: members that start tell something new many times a second.
+/// Minimum delay between passes. Starting members announce changes many times a second.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Further time between two looks, for each version here. A look costs time for every version, and a node that joins would
-/// otherwise look once for each one that arrives or loads: the square of their number.
+/// Additional delay per local version. A pass is linear in the number of versions, and a joining node would otherwise
+/// run one for each version that arrives or loads, which is quadratic.
 const PAUSE_PER_VERSION: Duration = Duration::from_millis(5);
 
-/// How long no member may have been missing before a copy is given up that others have: in a partition copies grow, and
-/// never shrink.
+/// How long all members must have been present before a surplus replica is dropped. During a partition, the number of
+/// replicas only grows.
 const SETTLED_AFTER: Duration = Duration::from_secs(600);
 
-/// What a person has to look after, where models are copied.
+/// The current model distribution problem, if one needs an operator.
 pub type SharingProblem = Arc<ArcSwapOption<String>>;
 
-/// What sharing needs of the member.
+/// The model distribution task and its dependencies.
 pub struct ModelSharing {
     pub local: Arc<LocalMember>,
     pub discovery: Discovery,
@@ -50,13 +50,13 @@ pub struct ModelSharing {
     pub node: Node,
     pub mesh: Mesh,
     pub server: Arc<PieceServer>,
-    /// What people want of it.
+    /// Operator commands for the catalogue.
     pub requests: mpsc::Receiver<Request>,
     pub catalog: Catalog,
     pub problem: SharingProblem,
 }
 
-/// Tells the mesh while the node serves calls, however they arrive. Incoming models then leave room on the cable.
+/// Notifies the mesh while the node serves calls by any route, so that model downloads leave bandwidth for them.
 async fn report_calls(node: Node, mesh: Mesh) -> std::convert::Infallible {
     const INTERVAL: Duration = Duration::from_secs(1);
     let mut before = 0;
@@ -89,8 +89,8 @@ impl ModelSharing {
         let (store, files) = (catalog.store.clone(), FileWorker::default());
         let mut fetches = Fetches::new(Fetcher { own, mesh, store, server: Arc::clone(&server), files });
         let mut arrived = Vec::new();
-        let mut asked = Vec::new();
-        // Whoever has just started does not know who is missing.
+        let mut pending = Vec::new();
+        // A member that has just started cannot know whether others are missing.
         let mut missing_at = Instant::now();
         loop {
             members.borrow_and_update();
@@ -114,7 +114,7 @@ impl ModelSharing {
                 arrived: std::mem::take(&mut arrived),
                 heard,
                 is_synced,
-                requests: std::mem::take(&mut asked),
+                requests: std::mem::take(&mut pending),
                 server: Arc::clone(&server),
                 is_settled: missing_at + SETTLED_AFTER <= Instant::now(),
             };
@@ -129,16 +129,16 @@ impl ModelSharing {
                     tracing::error!(%error, "models are no longer shared, until this member is started again");
                     problem
                         .store(Some(Arc::new(format!("models are no longer shared ({error}); see the log"))));
-                    // What is loaded serves on, which is worth more than a member that ends.
+                    // Keep serving the loaded models rather than stop the member.
                     return std::future::pending().await;
                 }
             };
-            asked.extend(decision.waiting);
+            pending.extend(decision.waiting);
             server.publish(decision.sources, decision.desired);
-            decision.shared.desired.into_iter().for_each(|digest| sync.contains(digest));
+            decision.shared.desired.into_iter().for_each(|digest| sync.mark_merged(digest));
             node.set_cluster_models(&decision.cluster);
             fetches.follow(decision.fetch, &roster);
-            fetches.tell_partial(&mut decision.shared);
+            fetches.announce_partial(&mut decision.shared);
             problem.store(decision.problem.or(fetches.problem()).map(Arc::new));
             let versions = u32::try_from(decision.shared.copies.len()).unwrap_or(u32::MAX);
             let changed = local.change(|state| state.shared = Some(Box::new(decision.shared)));
@@ -147,17 +147,17 @@ impl ModelSharing {
             }
             decision.replies.into_iter().for_each(Reply::send);
             if decision.is_unfinished || sync.has_more(&roster) {
-                // Many files take minutes, and people wait for seconds.
+                // Hashing many files takes minutes, but commands need a response within seconds.
                 while let Ok(request) = requests.try_recv() {
-                    asked.push(request);
+                    pending.push(request);
                 }
                 continue;
             }
-            let wait = if is_synced { fetches.wait().min(LOOK_EVERY) } else { PAUSE };
+            let wait = if is_synced { fetches.wait().min(RECONCILE_INTERVAL) } else { PAUSE };
             let pause = PAUSE + PAUSE_PER_VERSION * versions;
             let changed = async {
                 tokio::select! {
-                    () = news(&mut members, &cluster_state, &roster) => {}
+                    () = peer_models_changed(&mut members, &cluster_state, &roster) => {}
                     changed = models.changed() => changed?,
                     () = sleep(wait) => {}
                 }
@@ -165,7 +165,7 @@ impl ModelSharing {
                 Ok::<(), watch::error::RecvError>(())
             };
             tokio::select! {
-                Some(request) = requests.recv(), if asked.len() < requests.max_capacity() => asked.push(request),
+                Some(request) = requests.recv(), if pending.len() < requests.max_capacity() => pending.push(request),
                 changed = changed => if changed.is_err() { return "the node" },
                 () = fetches.run(&mut arrived, pause) => {}
             }
@@ -173,21 +173,25 @@ impl ModelSharing {
     }
 }
 
-/// Waits until the members say something else of their models than in this roster. Most of what changes is their load.
-async fn news(members: &mut watch::Receiver<()>, cluster_state: &ClusterState, before: &Roster) {
+/// Waits until the members' model state differs from `before`. Most roster updates change only the load.
+async fn peer_models_changed(
+    members: &mut watch::Receiver<()>,
+    cluster_state: &ClusterState,
+    before: &Roster,
+) {
     loop {
-        // The sender is in the state, which is here.
+        // Cannot fail, because `cluster_state` owns the sender.
         drop(members.changed().await);
         let roster = cluster_state.roster();
         let (rows, known) = (roster.rows(), before.rows());
-        let says_the_same = |(now, then): (&MemberRow, &MemberRow)| {
+        let is_unchanged = |(now, then): (&MemberRow, &MemberRow)| {
             now.node == then.node
                 && now.state == then.state
                 && now.address == then.address
                 && shared_of(now) == shared_of(then)
                 && rollouts_of(now).eq(rollouts_of(then))
         };
-        if rows.len() != known.len() || !rows.iter().zip(known).all(says_the_same) {
+        if rows.len() != known.len() || !rows.iter().zip(known).all(is_unchanged) {
             return;
         }
         sleep(PAUSE).await;
@@ -205,12 +209,12 @@ fn shared_of(row: &MemberRow) -> Option<(bool, Option<&SharedModels>)> {
     row.member.as_ref().map(|member| (member.draining, member.shared.as_deref()))
 }
 
-/// Whether a member is not there, and did not say that it leaves.
+/// Whether a member is absent without having announced its departure.
 fn is_missing(row: &MemberRow) -> bool {
     matches!(row.state.parse(), Ok(Standing::Suspect | Standing::Down))
 }
 
-/// Runs work that blocks, for as long as it takes, beside the network's thread, which goes first.
+/// Runs blocking work without a timeout, on a new thread that yields to the network thread.
 pub async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (done, result) = oneshot::channel();
     let body = move || {

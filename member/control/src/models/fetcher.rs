@@ -22,19 +22,19 @@ use super::{
     server::{Fetching, PieceServer},
 };
 
-/// Longest wait for a piece: those of a busy member wait for their turn.
-const PIECE_WITHIN: Duration = Duration::from_secs(60);
+/// Long, because a busy member queues requests for pieces.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest wait for a response without one.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout for calls that transfer no piece.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often it is looked whether members that failed may be asked again, and what others have by now.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How often to check for holders that are due for a retry, or for a refresh of their piece list.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long nobody has to give anything for the fetch to end. It goes on where it was when somebody has the version again.
-const NOBODY_FOR: Duration = Duration::from_secs(60);
+/// A fetch fails after this long without a piece. It resumes where it stopped once a holder is available.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Who has the version that is fetched, and where they are.
+/// The members that hold the version being fetched, and their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holders {
     pub(crate) whole: Vec<NodeId>,
@@ -42,21 +42,21 @@ pub(crate) struct Holders {
     pub addresses: BTreeMap<NodeId, SocketAddr>,
 }
 
-/// Why a version did not come.
+/// Why a fetch failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// Nobody gives it.
+    /// No holder responds.
     #[error("no member that has it responds")]
-    Nobody,
-    /// It cannot be written here.
+    NoHolder,
+    /// The version cannot be written locally.
     #[error("{0}")]
     Store(#[from] StoreError),
-    /// The disk does not answer.
+    /// The disk is unresponsive.
     #[error("{0}")]
     Files(#[from] lineside_disk::FileWorkError),
 }
 
-/// What fetching needs of the member.
+/// Downloads versions into the replica store.
 #[derive(Clone)]
 pub(crate) struct Fetcher {
     pub own: NodeId,
@@ -66,22 +66,22 @@ pub(crate) struct Fetcher {
     pub files: FileWorker,
 }
 
-/// Something that was asked of another member, and what it said.
-enum Answer {
+/// The result of a call to a holder.
+enum Response {
     Held(NodeId, Option<HeldPieces>),
     Piece(PieceRequest, Result<(), PieceError>),
 }
 
-/// Why a piece is not here.
+/// Why a piece could not be fetched.
 enum PieceError {
-    /// It did not come, or was wrong.
+    /// The piece did not arrive, or was corrupt.
     Sender(String),
-    /// It came, and cannot be kept.
+    /// The piece arrived, but cannot be stored.
     Store(FetchError),
 }
 
 impl Fetcher {
-    /// Fetches a version, or what is missing of it. Cancel-safe: what has come stays for the next time.
+    /// Fetches the missing pieces of a version. Cancel-safe: pieces already written are kept for the next attempt.
     pub(super) async fn fetch(
         self,
         wanted: Wanted,
@@ -90,32 +90,33 @@ impl Fetcher {
         let manifest = self.manifest(&wanted, &holders).await?;
         let (store, copy) = (self.store.clone(), wanted.copy.clone());
         let begun = self.files.run(move || Ok(store.begin(&copy, manifest))).await??;
-        // Not by the worker that ends after half a minute: much may have come before a break.
+        // Verifying a large partial download can exceed the file worker's timeout of half a minute.
         let partial = begun.clone();
         let here = on_thread(move || partial.here()).await.and_then(|here| here).map_err(StoreError::from)?;
         let mut fetch = Fetch::new(self.own, &here, Instant::now());
         let fetching = Fetching::new(begun, here);
         self.server.set_fetching(Some(Arc::clone(&fetching)));
-        let mut answers: FuturesUnordered<BoxFuture<'_, Answer>> = FuturesUnordered::new();
-        let mut given_at = Instant::now();
+        let mut responses: FuturesUnordered<BoxFuture<'_, Response>> = FuturesUnordered::new();
+        let mut progress_at = Instant::now();
         while !fetch.is_complete() {
             let known = Arc::new(holders.borrow_and_update().clone());
             fetch.set_sources(&known.whole, &known.fetching, Instant::now());
             for node in fetch.to_be_asked(Instant::now()) {
-                answers
-                    .push(self.ask_held(node, Arc::clone(&known), fetching.partial.manifest.hash()).boxed());
+                responses.push(
+                    self.query_held(node, Arc::clone(&known), fetching.partial.manifest.hash()).boxed(),
+                );
             }
             while let Some(request) = fetch.next(Instant::now()) {
-                answers.push(self.get(request, Arc::clone(&known), &fetching).boxed());
+                responses.push(self.get(request, Arc::clone(&known), &fetching).boxed());
             }
             tokio::select! {
-                Some(answer) = answers.next() => match answer {
-                    Answer::Held(node, held) => fetch.holds(node, &held.unwrap_or_default()),
-                    Answer::Piece(request, Ok(())) => {
+                Some(response) = responses.next() => match response {
+                    Response::Held(node, held) => fetch.holds(node, &held.unwrap_or_default()),
+                    Response::Piece(request, Ok(())) => {
                         fetch.arrived(request, Instant::now());
-                        given_at = Instant::now();
+                        progress_at = Instant::now();
                     }
-                    Answer::Piece(request, Err(PieceError::Sender(reason))) => {
+                    Response::Piece(request, Err(PieceError::Sender(reason))) => {
                         tracing::debug!(
                             from = %request.from,
                             piece = request.piece,
@@ -124,26 +125,26 @@ impl Fetcher {
                         );
                         fetch.failed(request, Instant::now());
                     }
-                    Answer::Piece(_, Err(PieceError::Store(error))) => {
-                        // A full disk is needed for other things than half a model; a slow one takes the rest later.
+                    Response::Piece(_, Err(PieceError::Store(error))) => {
+                        // If the disk is full, free the partial download. If it is only slow, resume later.
                         if matches!(error, FetchError::Store(_)) {
                             fetching.partial.abandon();
                         }
                         return Err(error);
                     }
                 },
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
-            if given_at + NOBODY_FOR < Instant::now() {
-                return Err(FetchError::Nobody);
+            if progress_at + STALL_TIMEOUT < Instant::now() {
+                return Err(FetchError::NoHolder);
             }
         }
         let partial = fetching.partial.clone();
-        // A slow disk takes minutes for what it still has to write.
+        // A slow disk can take minutes to flush.
         Ok(on_thread(move || partial.finish()).await.and_then(|done| done).map_err(StoreError::from)?)
     }
 
-    /// The list of files, of the first that gives the right one.
+    /// Fetches the manifest from the first holder that returns one with the expected hash.
     async fn manifest(
         &self,
         wanted: &Wanted,
@@ -153,37 +154,38 @@ impl Fetcher {
         let expected = wanted.copy.manifest;
         for node in known.whole.iter().chain(&known.fetching) {
             let params = ManifestParams { manifest: expected };
-            let answer = self.ask::<_, ModelManifest>(*node, &known, method::MODELS_MANIFEST, params).await;
-            match answer.and_then(|(document, _)| {
+            let response =
+                self.query::<_, ModelManifest>(*node, &known, method::MODELS_MANIFEST, params).await;
+            match response.and_then(|(document, _)| {
                 Manifest::received(document, expected).map_err(|error| error.to_string())
             }) {
                 Ok(manifest) => return Ok(manifest),
                 Err(reason) => tracing::debug!(%node, reason, "cannot fetch a model manifest"),
             }
         }
-        Err(FetchError::Nobody)
+        Err(FetchError::NoHolder)
     }
 
-    async fn ask_held(
+    async fn query_held(
         &self,
         node: NodeId,
         known: Arc<Holders>,
         manifest: lineside_wire::ContentHash,
-    ) -> Answer {
+    ) -> Response {
         let params = ManifestParams { manifest };
-        let held = self.ask(node, &known, method::MODELS_PIECES, params).await;
-        Answer::Held(node, held.ok().map(|(held, _)| held))
+        let held = self.query(node, &known, method::MODELS_PIECES, params).await;
+        Response::Held(node, held.ok().map(|(held, _)| held))
     }
 
-    /// Gets a piece, and writes it.
-    async fn get(&self, request: PieceRequest, known: Arc<Holders>, fetching: &Arc<Fetching>) -> Answer {
+    /// Fetches a piece, and writes it to disk.
+    async fn get(&self, request: PieceRequest, known: Arc<Holders>, fetching: &Arc<Fetching>) -> Response {
         let PieceRequest { from, piece } = request;
         let manifest = &fetching.partial.manifest;
         sleep(self.server.download_wait(manifest.piece(piece).map_or(0, |piece| piece.bytes))).await;
         let params = PieceParams { manifest: manifest.hash(), piece };
-        let bytes = match self.ask_piece(from, &known, params).await {
+        let bytes = match self.request_piece(from, &known, params).await {
             Ok(bytes) => bytes,
-            Err(reason) => return Answer::Piece(request, Err(PieceError::Sender(reason))),
+            Err(reason) => return Response::Piece(request, Err(PieceError::Sender(reason))),
         };
         let partial = fetching.partial.clone();
         let write = move || {
@@ -191,7 +193,7 @@ impl Fetcher {
             Ok(partial.write(piece, &bytes))
         };
         let written = self.files.run(write).await;
-        Answer::Piece(
+        Response::Piece(
             request,
             match written {
                 Ok(Ok(())) => {
@@ -207,18 +209,23 @@ impl Fetcher {
         )
     }
 
-    /// A piece comes in parts, on a stream of its own: so it holds up no calls between the two.
-    async fn ask_piece(&self, node: NodeId, known: &Holders, params: PieceParams) -> Result<Bytes, String> {
+    /// Requests a piece in chunks on a dedicated stream, so that it does not block other calls to that member.
+    async fn request_piece(
+        &self,
+        node: NodeId,
+        known: &Holders,
+        params: PieceParams,
+    ) -> Result<Bytes, String> {
         let address = *known.addresses.get(&node).ok_or("it is gone")?;
         let to = Destination { node, address };
-        let parts = self.mesh.call_streaming_large(to, Outbound::new(method::MODELS_PIECE, params));
-        let whole = joined_payloads(parts, PIECE_BYTES as usize);
-        timeout(PIECE_WITHIN, whole)
+        let chunks = self.mesh.call_streaming_large(to, Outbound::new(method::MODELS_PIECE, params));
+        let whole = joined_payloads(chunks, PIECE_BYTES as usize);
+        timeout(PIECE_TIMEOUT, whole)
             .await
-            .map_err(|_| format!("no complete chunk within {PIECE_WITHIN:?}"))?
+            .map_err(|_| format!("no complete chunk within {PIECE_TIMEOUT:?}"))?
     }
 
-    async fn ask<P: Serialize, R: DeserializeOwned>(
+    async fn query<P: Serialize, R: DeserializeOwned>(
         &self,
         node: NodeId,
         known: &Holders,
@@ -227,8 +234,8 @@ impl Fetcher {
     ) -> Result<(R, Bytes), String> {
         let address = *known.addresses.get(&node).ok_or("it is gone")?;
         let call = self.mesh.call(Destination { node, address }, Outbound::new(method, params));
-        let reply = timeout(ANSWER_WITHIN, call).await;
-        let reply = reply.map_err(|_| format!("no response within {ANSWER_WITHIN:?}"))?;
+        let reply = timeout(CALL_TIMEOUT, call).await;
+        let reply = reply.map_err(|_| format!("no response within {CALL_TIMEOUT:?}"))?;
         let reply = reply.map_err(|error| error.to_string())?;
         Ok((decode_part(&reply.result).map_err(|fault| fault.message)?, reply.payload))
     }

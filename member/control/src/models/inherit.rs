@@ -1,4 +1,5 @@
-//! Fetches the files that a pushed version inherits from the one that serves, so that they are pushed and signed with it.
+//! Fetches the files that a pushed version inherits from the one that serves, so that they are pushed and signed with
+//! it.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +22,7 @@ use tokio::time::timeout;
 use super::PushError;
 use crate::cluster::state::ClusterState;
 
-/// Timeout for a manifest or one chunk: a busy member makes chunks wait for their turn.
+/// Timeout for a manifest or one piece. A busy member queues requests for pieces.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Chooses the paths to download.
@@ -30,9 +31,9 @@ type Wanted<'a> = dyn Fn(&ModelManifest) -> Vec<String> + Sync + 'a;
 /// The files that a version inherits, on the local disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inheritance {
-    /// The version that they come from.
+    /// The version that the files come from.
     pub from: ModelVersion,
-    /// By their paths in a manifest.
+    /// The local files, by manifest path.
     pub files: BTreeMap<String, PathBuf>,
 }
 
@@ -40,13 +41,14 @@ impl Inheritance {
     /// Longest wait for [`Self::is_pending`] to end. Files that cannot be read are never announced.
     pub const PENDING_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// Whether a version of the model has begun to serve, and its member is still hashing its files. A push would miss them.
+    /// Whether a version of the model has begun to serve, and its member is still hashing its files. A push would miss
+    /// them.
     #[must_use]
     pub fn is_pending(rows: &[MemberRow], name: &ModelName) -> bool {
         Self::is_pending_up_to(rows, (name, None))
     }
 
-    /// The same among the versions up to `version`: a recipe can bring an older one back beside the newest.
+    /// Like [`Self::is_pending`], for versions up to `version`. A recipe can load an older version beside the newest.
     #[must_use]
     pub fn is_pending_up_to(rows: &[MemberRow], (name, version): (&ModelName, Option<ModelVersion>)) -> bool {
         let is_in_range = |own: &ModelVersion| version.is_none_or(|version| *own <= version);
@@ -80,11 +82,12 @@ impl Inheritance {
         drop(timeout(limit, announced).await);
     }
 
-    /// Downloads into `directory` what a version with the files `pushed` inherits from the highest version that serves, up
-    /// to `version`. Returns `None` if that is nothing.
+    /// Downloads the files that a new version inherits into `directory`. Returns `None` if there are none.
+    ///
+    /// The new version consists of `pushed`, and inherits from the highest serving version up to `version`.
     ///
     /// # Errors
-    /// No member gives the files, or they cannot be written.
+    /// No member provides the files, or they cannot be written.
     pub async fn fetch(
         mesh: &Mesh,
         rows: &[MemberRow],
@@ -98,11 +101,12 @@ impl Inheritance {
         Self::fetch_files(mesh, rows, (name, version), &wanted, directory).await
     }
 
-    /// Downloads the whole version that serves, for a new one that differs by these settings and labels, each by its
-    /// name. Returns all files of the new one, and what it inherits.
+    /// Downloads the whole serving version as the base of a new one that changes only settings or labels.
+    ///
+    /// `settings` holds the changed files by name. Returns all files of the new version, and the inherited subset.
     ///
     /// # Errors
-    /// No version serves, no member gives its files, or nothing would read one of the new files.
+    /// No version is being served, no member provides its files, or one of the new files would be unused.
     pub async fn with_settings(
         mesh: &Mesh,
         rows: &[MemberRow],
@@ -153,7 +157,7 @@ impl Inheritance {
             let same = copies.iter().filter(|(_, copy)| copy.manifest == base.manifest);
             same.map(|(row, _)| Destination { node: row.node, address: row.address }).collect::<Vec<_>>()
         };
-        // Where machines differ, the content that most of them serve.
+        // If members disagree, prefer the content that most of them serve.
         let rank = |copy: &&ModelCopy| (copy.version, holders_of(copy).len(), copy.changed_ms);
         let Some(base) = copies.iter().map(|(_, copy)| *copy).max_by_key(rank) else { return Ok(None) };
         let mut failure = String::new();
@@ -166,7 +170,7 @@ impl Inheritance {
         Err(PushError::Lost(format!("the files of version {} cannot be fetched: {failure}", base.version)))
     }
 
-    /// The file names, for people.
+    /// Returns the file names, for display.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.files.keys().map(|path| path.strip_prefix("version/").unwrap_or(path).to_owned()).collect()
@@ -188,10 +192,10 @@ async fn download(
     let wanted = wanted(manifest.document()).into_iter().enumerate();
     let files: BTreeMap<_, _> = wanted.map(|(at, path)| (path, directory.join(at.to_string()))).collect();
     let disk = FileWorker::default();
-    let (made, paths) = (directory.to_owned(), files.clone());
+    let (target, paths) = (directory.to_owned(), files.clone());
     let create = move || {
         let created =
-            fs::create_dir_all(made).and_then(|()| paths.values().try_for_each(|path| fs::write(path, "")));
+            fs::create_dir_all(target).and_then(|()| paths.values().try_for_each(|path| fs::write(path, "")));
         created.map_err(|error| error.to_string())
     };
     disk.run(create).await.map_err(|error| error.to_string())?;
@@ -199,8 +203,8 @@ async fn download(
         let Some(piece) = manifest.piece(number) else { break };
         let Some(path) = files.get(piece.path).cloned() else { continue };
         let call = Outbound::new(method::MODELS_PIECE, PieceParams { manifest: hash, piece: number });
-        let parts = joined_payloads(mesh.call_streaming(from, call), PIECE_BYTES as usize);
-        let bytes: Bytes = timeout(CALL_TIMEOUT, parts).await.map_err(|_| "timeout")??;
+        let chunks = joined_payloads(mesh.call_streaming(from, call), PIECE_BYTES as usize);
+        let bytes: Bytes = timeout(CALL_TIMEOUT, chunks).await.map_err(|_| "timeout")??;
         if !piece.matches(&bytes) {
             return Err(format!("{} changed while it was read", piece.path));
         }
@@ -219,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    /// A member that serves versions 1 and 2, and has announced these.
+    /// Returns a member that serves versions 1 and 2, and has announced `versions`.
     fn announcing(versions: &[u64]) -> [MemberRow; 1] {
         let copy = |version| ModelCopy {
             name: "weld".parse().unwrap(),

@@ -1,4 +1,4 @@
-//! Each model's load on this machine, and the number of replicas that it asks for.
+//! Measures each model's load on this machine, and derives its desired replica count.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,18 +8,18 @@ use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId};
 use tokio::time::Instant;
 
 /// Shortest time over which a load is measured.
-const MEASURED_FOR: Duration = Duration::from_secs(5);
+const SAMPLE_PERIOD_MIN: Duration = Duration::from_secs(5);
 
-/// Of how many calls one may be rejected for want of room before that counts as waiting too long.
-const CALLS_PER_REFUSAL: u64 = 20;
+/// If at least one in this many calls is rejected for lack of capacity, the queue time counts as excessive.
+const CALLS_PER_REJECTION: u64 = 20;
 
 /// The loads of this machine's models.
 #[derive(Default)]
 pub(super) struct ModelLoads {
     last: Option<(Instant, Vec<ModelUsage>)>,
     scalers: BTreeMap<ModelName, Scaler>,
-    /// How many machines the others asked for at the last look, for each content.
-    asked: BTreeMap<ContentHash, u16>,
+    /// The highest replica count that peers requested in the last pass, by manifest hash.
+    requested: BTreeMap<ContentHash, u16>,
 }
 
 /// A version that serves here, with its settings.
@@ -29,8 +29,9 @@ pub(super) struct ServingVersion<'a> {
 }
 
 impl ModelLoads {
-    /// Takes in what the models have done until now, on so many sessions. `is_settled`: no member has been missing for long.
-    pub(super) fn look(
+    /// Updates the scalers from the cumulative `usage` of `slots` sessions. `is_settled` is whether a long time has
+    /// passed since any member was missing.
+    pub(super) fn update(
         &mut self,
         (usage, slots): (Vec<ModelUsage>, u32),
         serving: &[ServingVersion<'_>],
@@ -42,11 +43,11 @@ impl ModelLoads {
             self.last = Some((now, usage));
             return;
         };
-        let passed = now.saturating_duration_since(*at);
-        if passed < MEASURED_FOR {
+        let elapsed = now.saturating_duration_since(*at);
+        if elapsed < SAMPLE_PERIOD_MIN {
             return;
         }
-        let capacity = passed.as_secs_f64() * f64::from(slots.max(1));
+        let capacity = elapsed.as_secs_f64() * f64::from(slots.max(1));
         let mut loads: BTreeMap<&ModelName, ModelLoad> = BTreeMap::new();
         let mut machine = 0.0;
         for now in &usage {
@@ -56,7 +57,7 @@ impl ModelLoads {
             let refused = now.refused.saturating_sub(then.map_or(0, |then| then.refused));
             let waited = now.waited.saturating_sub(then.map_or(Duration::ZERO, |then| then.waited));
             let mean = waited.checked_div(u32::try_from(calls).unwrap_or(u32::MAX)).unwrap_or_default();
-            let is_refused = refused > 0 && calls <= refused.saturating_mul(CALLS_PER_REFUSAL);
+            let is_refused = refused > 0 && calls <= refused.saturating_mul(CALLS_PER_REJECTION);
             let wait = if is_refused { Duration::MAX } else { mean };
             let share = busy.as_secs_f64() / capacity;
             machine += share;
@@ -74,36 +75,38 @@ impl ModelLoads {
         self.last = Some((now, usage));
     }
 
-    /// Looks whether somebody no longer asks for more machines than the settings do. At once, as copies are given up at once.
+    /// Inherits a raised replica count that a peer has stopped requesting. Runs on every pass, because surplus replicas
+    /// are dropped immediately.
     fn inherit(&mut self, serving: &[ServingVersion<'_>], members: &[ListedMember<'_>], own: NodeId) {
-        let mut asked = BTreeMap::new();
-        // Where all have it, there are no more to ask for.
+        let mut requested = BTreeMap::new();
+        // A count of 0 means every machine, which cannot be scaled up.
         for ServingVersion { files, manifest } in serving.iter().filter(|serving| serving.files.copies > 0) {
-            let before = self.asked.get(manifest).copied().unwrap_or_default();
+            let before = self.requested.get(manifest).copied().unwrap_or_default();
             let now = spread(files, *manifest, members, own).asked;
             if now < before && files.copies < before {
                 self.scalers.entry(files.name.clone()).or_default().inherit(before);
             }
-            asked.insert(*manifest, now);
+            requested.insert(*manifest, now);
         }
-        self.asked = asked;
+        self.requested = requested;
     }
 
-    /// How many machines shall have a model whose settings say so many, and why there are more.
+    /// Returns a model's desired replica count, and the reason if it exceeds the count in its `settings`.
     pub(super) fn copies(&self, name: &ModelName, settings: u16) -> (u16, String) {
         let Some(scaler) = self.scalers.get(name) else { return (settings, String::new()) };
         (scaler.copies(settings), scaler.reason(settings).unwrap_or_default().to_owned())
     }
 }
 
-/// Who has a version besides this machine.
+/// Summarises how a version is replicated across the cluster.
 fn spread(files: &VersionFiles, manifest: ContentHash, members: &[ListedMember<'_>], own: NodeId) -> Spread {
     let others = || members.iter().filter(|member| member.is_present && member.node != own);
-    let is_it = |name: &ModelName, version: ModelVersion, other: ContentHash| {
+    let is_same_version = |name: &ModelName, version: ModelVersion, other: ContentHash| {
         *name == files.name && version == files.version && other == manifest
     };
     let theirs = || others().flat_map(|member| &member.shared.copies);
-    let theirs = || theirs().filter(|copy| copy.serves && is_it(&copy.name, copy.version, copy.manifest));
+    let theirs =
+        || theirs().filter(|copy| copy.serves && is_same_version(&copy.name, copy.version, copy.manifest));
     let count = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
     Spread {
         settings: files.copies,

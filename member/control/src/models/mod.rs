@@ -1,11 +1,11 @@
-//! The models that this member shares with the others: it tells what it has, fetches what it lacks, and gives away pieces.
+//! Model distribution: this member announces its models, fetches those that it lacks, and serves pieces to peers.
 //!
 //! ```text
-//!              what all members say ┐
-//! node: which versions serve ───────┼─► catalog: files, hashes, what is remembered ─► plan
-//!        copies that came ──────────┘   (a thread, which may wait for the disk)        │
+//!              peers' announcements ┐
+//! node: which versions serve ───────┼─► catalog: files, hashes, persisted state ────► plan
+//!        fetched replicas ──────────┘   (a thread, which may wait for the disk)        │
 //!                                                                                      ▼
-//! others ◄── server: manifests, pieces                          driver: tells gossip, has the fetcher fetch
+//! peers ◄─── server: manifests, pieces                          driver: announces, runs the fetcher
 //! ```
 
 mod catalog;
@@ -40,14 +40,16 @@ pub use rollback_check::check_rollback;
 pub use server::{PieceServer, Request as ModelRequest, RollbackOrder};
 pub use signatures::{follow_trust, inherited_signature_path, only_signed, signature_path, signed_contents};
 
-/// Below the data directory: models that were copied from other members.
+/// Holds the replicas fetched from other members. Relative to the data directory.
 const COPIES_DIRECTORY: &str = "copies";
 
-/// Below the state directory: there since the first start of a member.
+/// A file in the state directory that exists from a member's first start.
 const EPOCH_FILE: &str = "epoch";
 
-/// Whether this member shares its models. Where the settings leave it open, it does so with a data directory that was made
-/// by a release that can: on a machine that has worked without, an upgrade must not begin to copy gigabytes.
+/// Whether this member takes part in model distribution.
+///
+/// If `node.share` is unset, it does unless the data directory predates that feature. An upgrade must not start copying
+/// gigabytes to a machine that has worked without them.
 pub fn shares(config: &Config) -> bool {
     let is_there = |path: &std::path::Path| disk::is_there(path).unwrap_or(true);
     config.node.share.unwrap_or_else(|| {

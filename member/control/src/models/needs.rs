@@ -16,12 +16,12 @@ pub struct Need {
 /// A recipe that follows the newest version of a model.
 #[derive(Clone, Debug)]
 pub struct Follower {
-    /// As a message names it.
+    /// The recipe's name in messages.
     pub name: String,
     pub region: Option<[u32; 4]>,
 }
 
-/// Which of them a version with this framing would break, and why. Pure.
+/// Describes the first follower that a version with this framing would break. Pure.
 pub(super) fn broken_follower(followers: &[Follower], framing: Option<Framing>) -> Option<String> {
     followers.iter().find_map(|Follower { name, region }| {
         Some(format!("it would break {name}, whose region it does not fit: it {}", framing?.misfit(*region)?))
@@ -38,14 +38,14 @@ pub(super) fn check_placement(
         return Ok(());
     }
     let (mut copy, machines) = (partial.copy.clone(), machines(needs, members));
-    // Its load says what is wrong with settings that cannot be read.
+    // Unreadable settings are reported when the version is loaded.
     (copy.copies, copy.place) =
         lineside_node::version_placement(partial.repository(), copy.name.clone(), copy.version)
             .unwrap_or_default();
     needs.iter().try_for_each(|need| need.check(&copy, &machines))
 }
 
-/// Checks what serves after a removal or a rollback, which `desired` has already. Pure.
+/// Checks that `needs` are still met after a removal or rollback, which `desired` already includes. Pure.
 pub(super) fn check_remainder(
     needs: &[Need],
     name: &ModelName,
@@ -55,12 +55,12 @@ pub(super) fn check_remainder(
     let is_active = |version: ModelVersion| desired.state(name, version) == VersionState::Active;
     let machines = machines(needs, members);
     let copies = machines.iter().flat_map(|machine| &machine.shared.copies);
-    // Not every copy that is idle has its version's placement.
+    // An idle replica may lack its version's placement, so prefer one that has it.
     let next = copies
         .filter(|copy| copy.name == *name && is_active(copy.version))
         .max_by_key(|copy| (copy.version, copy.serves, copy.copies, copy.place.len()));
     for need in needs {
-        // One that does not share its models keeps them.
+        // A member that does not share its models keeps them.
         let Some(own) = machines.iter().find(|machine| machine.node == need.node) else { continue };
         let steps = own.shared.pipelines.iter().flat_map(|pipeline| &pipeline.models);
         let mut pinned = steps.filter(|used| used.name == *name).filter_map(|used| used.version);

@@ -1,4 +1,4 @@
-//! Has the node keep the versions loaded that recipes pin, and the ones before until their stations have left them.
+//! Keeps the versions that recipes pin loaded, until no station uses them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,10 +22,10 @@ use tokio::{
 use super::push_targets;
 use crate::cluster::state::ClusterState;
 
-/// Interval at which the successors of pinned versions are looked for.
+/// How often to check whether the successors of pinned versions are being served.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a version stays after its successor serves. The station's member hears of that by gossip.
+/// How long a version stays loaded once its successor is served, so that gossip can reach the station's member.
 const GRACE: Duration = Duration::from_secs(15);
 
 /// Longest wait for a model's desired state.
@@ -33,7 +33,7 @@ const DESIRED_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 struct Pins {
-    /// By station: its last recipes whose models served. It goes on with them until those of the next ones do.
+    /// Each station's last recipes whose models were served. It keeps using them until the next recipes' models are.
     settled: BTreeMap<String, Vec<Recipe>>,
     /// When each version was last needed.
     needed: BTreeMap<VersionId, Instant>,
@@ -72,7 +72,7 @@ pub fn station_pins(config: &Config) -> Vec<VersionId> {
     BTreeSet::from_iter(recipes.filter_map(|recipe| pin(&recipe))).into_iter().collect()
 }
 
-/// Follows the settings. Never returns.
+/// Keeps the node's pinned versions in sync with the settings. Never returns.
 pub async fn keep_station_pins(
     node: Node,
     cluster_state: Arc<ClusterState>,
@@ -104,7 +104,7 @@ fn follow(pins: &mut Pins, config: &Config, node: &Node, cluster_state: &Cluster
 /// Why no node could load the version that a recipe pins, with the remedy.
 pub async fn lacks_version(mesh: &Mesh, rows: &[MemberRow], recipe: &Recipe) -> Option<String> {
     let VersionId { name, version } = pin(recipe)?;
-    let (is_loaded, is_stored) = whereabouts(rows, &name, version);
+    let (is_loaded, is_stored) = availability(rows, &name, version);
     if is_loaded {
         return None;
     }
@@ -121,7 +121,7 @@ pub async fn lacks_version(mesh: &Mesh, rows: &[MemberRow], recipe: &Recipe) -> 
 }
 
 /// Whether a present member has loaded a version, and whether one has its files.
-fn whereabouts(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> (bool, bool) {
+fn availability(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> (bool, bool) {
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let members = Vec::from_iter(present.filter_map(|row| row.member.as_ref()));
     let mut models = members.iter().flat_map(|member| &member.models);
@@ -132,7 +132,7 @@ fn whereabouts(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> (
     (models.any(|it| it.name == *name && it.version == version && it.state == ModelState::Ready), is_stored)
 }
 
-/// Empty if no member tells.
+/// Fetches a model's desired state. Returns an empty state on failure.
 async fn desired(mesh: &Mesh, rows: &[MemberRow], name: &ModelName) -> DesiredState {
     let mut state = DesiredState::default();
     if let Some(row) = push_targets(rows).into_iter().next() {

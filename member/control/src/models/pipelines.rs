@@ -1,4 +1,4 @@
-//! The pipelines and WebAssembly models on this member: what the others are told of them, and what a push must fulfil.
+//! Pipelines and WebAssembly models: how this member announces them, and validates their pushes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use lineside_wire::{
     SharedPipeline, UsedModel, VersionState,
 };
 
-/// What the pipelines here need. Known before they load, because they load only where their models are.
+/// The dependencies of local pipelines. They are read before loading, because a pipeline loads only beside its models.
 #[derive(Default)]
 pub(super) struct LocalPipelines {
-    /// Of each replica, which never changes; `None` where it is no pipeline.
+    /// A cache by replica, since replicas are immutable. `None` for a replica that is not a pipeline.
     stored: BTreeMap<ContentHash, Option<PipelineNeeds>>,
 }
 
@@ -35,7 +35,7 @@ impl LocalPipelines {
         }
     }
 
-    /// Completes what the others are told of a version with these files.
+    /// Completes the placement in the announcement of a version with these files.
     pub(super) fn describe(&self, copy: &mut ModelCopy, files: &ModelManifest) {
         if let Some(Some(needs)) = self.stored.get(&copy.manifest).filter(|_| !copy.serves) {
             copy.copies = needs.copies;
@@ -70,7 +70,7 @@ impl LocalPipelines {
             });
         let files = files().filter(|file| live.contains(&(&file.name, file.version)));
         let files = files.filter_map(|file| Some(shared(&file.name, file.version, &file.pipeline()?)));
-        // The file of one that serves may have been broken or changed since it was loaded.
+        // A serving pipeline's file may have been corrupted or changed since it was loaded.
         announced(replicas.chain(files).chain(loaded).collect())
     }
 }
@@ -110,7 +110,7 @@ fn shared(name: &ModelName, version: ModelVersion, needs: &PipelineNeeds) -> Sha
     SharedPipeline { name: name.clone(), version, models: models.collect() }
 }
 
-/// HTTP carries one file, so the first version of a module cannot come that way.
+/// Returns a hint for a module pushed without settings. HTTP carries one file, which is too few for a first version.
 fn remedy(name: &ModelName, files: &ModelManifest) -> String {
     if files.has_module() && files.files.len() == 1 {
         format!(
@@ -148,10 +148,11 @@ pub(super) fn check_push(
         let entries = model.versions.iter().filter(|entry| entry.manifest.is_some());
         entries.map(|entry| (&model.name, entry.version))
     });
-    let there = listed.chain(held).chain(idle).chain(pushed);
-    let there: BTreeSet<_> =
-        there.filter(|(name, version)| desired.state(name, *version) == VersionState::Active).collect();
-    let is_missing = |used: &&UsedModel| !there.iter().any(|(name, version)| used.matches(name, *version));
+    let available = listed.chain(held).chain(idle).chain(pushed);
+    let available: BTreeSet<_> =
+        available.filter(|(name, version)| desired.state(name, *version) == VersionState::Active).collect();
+    let is_missing =
+        |used: &&UsedModel| !available.iter().any(|(name, version)| used.matches(name, *version));
     let missing: Vec<_> = models.iter().filter(is_missing).map(ToString::to_string).collect();
     if missing.is_empty() {
         return Ok(Some(models));

@@ -1,4 +1,4 @@
-//! Brings a version into the cluster from outside, by way of a member that shares its models.
+//! Pushes a version into the cluster, through a member that shares its models.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,22 +13,21 @@ use lineside_wire::{
 use serde::Serialize;
 use tokio::time::timeout;
 
-/// Longest wait for a response: a member's disk may be slow.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// Long, because the member's disk may be slow.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest wait for an offer with a validation run, in which the member loads the model.
-const VALIDATED_WITHIN: Duration = Duration::from_secs(600);
+/// Timeout for an offer with validation, during which the member loads the model.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Pieces that are on their way at once.
-const SENT_AT_ONCE: usize = 3;
+const PIECES_IN_FLIGHT: usize = 3;
 
-/// Why a version is not in the cluster.
+/// Why a push failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
-    /// The member does not take it.
+    /// The member rejected the version.
     #[error("{}", .0.message)]
     Refused(Fault),
-    /// The member does not answer. What it has stays there for a while: the next push sends the rest.
+    /// The member does not respond. It keeps the received pieces for a while, so the next push resumes.
     #[error("the member does not respond: {0}")]
     Lost(String),
     /// A file cannot be read.
@@ -36,26 +35,26 @@ pub enum PushError {
     File(String),
 }
 
-/// What is brought in.
+/// A model version to push.
 #[derive(Clone, Debug)]
 pub struct Push {
     /// The model's name.
     pub name: ModelName,
-    /// Which version it becomes; `None` is the next one.
+    /// The version number, or `None` for the next one.
     pub version: Option<ModelVersion>,
-    /// For whom, where that is not who calls.
+    /// The user on whose behalf the caller pushes, if any.
     pub by: Option<String>,
-    /// Its files, and where they lie here.
+    /// The manifest of the version's files.
     pub manifest: Arc<Manifest>,
-    /// By the paths of the manifest.
+    /// The local files, by manifest path.
     pub files: Arc<BTreeMap<String, PathBuf>>,
-    /// Whether the member rejects a version that does not load, or that loses a task of the one before.
+    /// Whether the member rejects a version that does not load, or that lacks a task of its predecessor.
     pub validate: bool,
 }
 
-/// The members that take pushes and other commands on models, in the order in which to ask them.
+/// Returns the members that accept pushes and other model commands, in the order in which to try them.
 ///
-/// The order is the same for every caller, so that pushes at the same time meet on one member, which numbers them.
+/// The order is the same for every caller, so that concurrent pushes reach one member, which numbers them.
 #[must_use]
 pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
     let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
@@ -70,11 +69,13 @@ pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
 }
 
 impl Push {
-    /// Those of [`push_targets`] that can take this version. A member of an earlier release would store a pipeline or a
-    /// WebAssembly model, and neither load it nor pass it on.
+    /// Returns the [`push_targets`] that support this version.
+    ///
+    /// A member of an earlier release would store a pipeline or a WebAssembly model, but neither load nor distribute
+    /// it.
     ///
     /// # Errors
-    /// There is none.
+    /// No member supports the version.
     pub fn targets<'a>(&self, rows: &'a [MemberRow]) -> Result<Vec<&'a MemberRow>, PushError> {
         let has_graph = self.manifest.document().has_graph();
         let is_upgraded = |row: &MemberRow| {
@@ -90,10 +91,10 @@ impl Push {
         Ok(targets)
     }
 
-    /// Sends to a member what the cluster lacks of it. `sent` is told of bytes that have arrived.
+    /// Uploads the pieces that the cluster lacks to one member. Reports progress to `sent`, in bytes.
     ///
     /// # Errors
-    /// See [`PushError`]; the cluster is as it was.
+    /// See [`PushError`]. The cluster is left unchanged.
     pub async fn send(
         &self,
         mesh: &Mesh,
@@ -105,13 +106,13 @@ impl Push {
         if missing.is_empty() {
             return Ok(offered);
         }
-        let lacks: u64 = missing.iter().map(|(_, count)| u64::from(*count)).sum();
-        sent(self.manifest.bytes().saturating_sub(lacks.saturating_mul(u64::from(PIECE_BYTES))));
+        let missing_count: u64 = missing.iter().map(|(_, count)| u64::from(*count)).sum();
+        sent(self.manifest.bytes().saturating_sub(missing_count.saturating_mul(u64::from(PIECE_BYTES))));
         let files = FileWorker::default();
         let mut pieces = missing.into_iter().flat_map(|(first, count)| first..first.saturating_add(count));
         let mut puts = FuturesUnordered::new();
         loop {
-            let more = pieces.by_ref().take(SENT_AT_ONCE.saturating_sub(puts.len()));
+            let more = pieces.by_ref().take(PIECES_IN_FLIGHT.saturating_sub(puts.len()));
             more.for_each(|piece| puts.push(self.put(mesh, to, piece, &files)));
             let Some(put) = puts.next().await else { break };
             sent(put?);
@@ -136,7 +137,9 @@ impl Push {
             OfferParams { name: self.name.clone(), version, by: self.by.clone(), validate: self.validate },
         );
         call.payload.push(self.manifest.document().to_payload());
-        let reply = ask(mesh, to, call, if self.validate { VALIDATED_WITHIN } else { ANSWER_WITHIN }).await?;
+        let reply =
+            call_with_timeout(mesh, to, call, if self.validate { VALIDATION_TIMEOUT } else { CALL_TIMEOUT })
+                .await?;
         decode_part(&reply.result).map_err(PushError::Refused)
     }
 
@@ -147,10 +150,10 @@ impl Push {
         piece: u32,
         files: &FileWorker,
     ) -> Result<u64, PushError> {
-        let (manifest, places) = (Arc::clone(&self.manifest), Arc::clone(&self.files));
+        let (manifest, paths) = (Arc::clone(&self.manifest), Arc::clone(&self.files));
         let read = move || {
-            let place = |path: &str| places.get(path).cloned().unwrap_or_default();
-            read_piece(&manifest, piece, place).map_err(|error| error.to_string())
+            let resolve = |path: &str| paths.get(path).cloned().unwrap_or_default();
+            read_piece(&manifest, piece, resolve).map_err(|error| error.to_string())
         };
         let bytes = files.run(read).await.map_err(|error| PushError::File(error.to_string()))?;
         let length = bytes.len() as u64;
@@ -158,22 +161,22 @@ impl Push {
         let mut payload = PayloadBuilder::new();
         payload.push(bytes.into());
         let call = Outbound { payload, ..Outbound::new(method::MODELS_PUT, params) };
-        let reply = ask(mesh, to, call, ANSWER_WITHIN).await?;
+        let reply = call_with_timeout(mesh, to, call, CALL_TIMEOUT).await?;
         decode_part::<Empty>(&reply.result).map_err(PushError::Refused)?;
         Ok(length)
     }
 }
 
-async fn ask<P: Serialize>(
+async fn call_with_timeout<P: Serialize>(
     mesh: &Mesh,
     to: Destination,
     call: Outbound<P>,
-    within: Duration,
+    limit: Duration,
 ) -> Result<Reply, PushError> {
-    match timeout(within, mesh.call(to, call)).await {
+    match timeout(limit, mesh.call(to, call)).await {
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(CallFailure::Fault { fault, .. })) => Err(PushError::Refused(fault)),
         Ok(Err(lost)) => Err(PushError::Lost(lost.to_string())),
-        Err(_) => Err(PushError::Lost(format!("no progress for {within:?}"))),
+        Err(_) => Err(PushError::Lost(format!("no progress for {limit:?}"))),
     }
 }

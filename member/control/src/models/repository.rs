@@ -1,4 +1,4 @@
-//! What the desired state means for the versions in this member's repository, and for a rollout that it joins late.
+//! Applies the desired state to this member's repository, and handles rollouts that it joins late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use lineside_wire::{
 
 use super::{Catalog, catalog::VersionKey};
 
-/// Most versions of one model whose files are watched, the highest. Lower ones count as older than every removal.
+/// How many of a model's highest versions are watched. Lower ones count as older than every removal.
 const WATCHED_MAX: usize = 64;
 
-/// Most idle versions of one model that the other members are told of, the highest.
+/// How many of a model's highest idle versions are announced.
 const IDLE_MAX: usize = 16;
 
 /// The highest versions of each model, with the stamps of their files. Reads the disk.
@@ -49,11 +49,11 @@ pub(super) fn idle(files: &[RepositoryFile], copies: &[ModelCopy]) -> BTreeMap<M
     idle
 }
 
-/// Rollouts that run on other members and not here. The new version waits until the one before serves here, and then proves
-/// itself beside it: alone, it would get all requests that reach this node.
+/// Rollouts that are running on other members, but not locally. The new version waits until the baseline is served
+/// here, and then runs as a canary beside it. Alone, it would get all of this node's requests.
 #[derive(Default)]
 pub(super) struct LateRollouts {
-    /// Those for which the version before has served here. Local settings may have no rollout, and replace it at once.
+    /// The rollouts whose baseline has been served here. Local settings without a rollout may replace it immediately.
     joined: BTreeSet<VersionKey>,
 }
 
@@ -82,8 +82,8 @@ impl LateRollouts {
             let is_known = |model: &ModelInfo| {
                 model.name == *name && model.version == *version && rollout(model).is_some()
             };
-            let is_before = |copy: &ModelCopy| copy.name == *name && copy.version == *from && copy.serves;
-            if models.iter().any(is_known) || copies.iter().any(is_before) {
+            let is_baseline = |copy: &ModelCopy| copy.name == *name && copy.version == *from && copy.serves;
+            if models.iter().any(is_known) || copies.iter().any(is_baseline) {
                 self.joined.insert(key.clone());
             }
             !self.joined.contains(key)

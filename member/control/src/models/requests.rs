@@ -20,25 +20,25 @@ use super::{
     needs::{Need, check_placement, check_remainder},
     pipelines::check_push,
     rollback_check::RollbackPlan,
-    server::{Answer, Fetching, Offered, Request},
+    server::{Fetching, Offered, ReplySender, Request},
 };
 
-/// Versions that are brought in at one time: each has a person who waits.
+/// Maximum number of concurrent pushes. Small, because each has a user waiting for it.
 const OFFERED_MAX: usize = 16;
 
-/// Most version numbers that a rollback skips for one rollout: numbers may be dates, far apart.
+/// Maximum number of versions that a rollback skips per rollout. Version numbers may be dates, and far apart.
 const SKIPPED_MAX: usize = 64;
 
-/// A response. It is sent when what it says is on the disk: a member that dies behind it must know it when it is back.
+/// A response that is deferred until its change is on disk, so that a confirmed change survives a crash.
 pub(super) enum Reply {
-    Offer(Answer<Offered>, Result<Offered, Fault>),
-    Remove(Answer<RemoveResult>, Result<RemoveResult, Fault>),
-    Rollback(Answer<RollbackResult>, Result<RollbackResult, Fault>),
-    Plan(Answer<RollbackPlan>, Result<RollbackPlan, Fault>),
+    Offer(ReplySender<Offered>, Result<Offered, Fault>),
+    Remove(ReplySender<RemoveResult>, Result<RemoveResult, Fault>),
+    Rollback(ReplySender<RollbackResult>, Result<RollbackResult, Fault>),
+    Plan(ReplySender<RollbackPlan>, Result<RollbackPlan, Fault>),
 }
 
 impl Reply {
-    /// Responds. The caller may have gone; it is done all the same.
+    /// Sends the response. The change stands even if the caller has disconnected.
     pub(super) fn send(self) {
         match self {
             Self::Offer(answer, offered) => drop(answer.send(offered)),
@@ -65,14 +65,14 @@ impl Reply {
 }
 
 /// The versions of a pushed model in the cluster.
-struct Existing<'a> {
-    /// What any member has or had: its number is taken.
+struct ExistingVersions<'a> {
+    /// The replicas on any member, present or not. Their version numbers are taken.
     everywhere: Vec<&'a ModelCopy>,
-    /// What can be copied now.
-    there: Vec<&'a ModelCopy>,
-    /// What the nodes list, also those that do not share their models.
+    /// The replicas that can be fetched now.
+    available: Vec<&'a ModelCopy>,
+    /// The versions that nodes list, including nodes that do not share their models.
     listed: Vec<&'a ModelInfo>,
-    /// The highest version that lies in a repository without serving.
+    /// The highest version that is in a repository, but not being served.
     idle: Option<ModelVersion>,
     /// All members, for the models of a pipeline's steps.
     roster: &'a Roster,
@@ -81,8 +81,8 @@ struct Existing<'a> {
 }
 
 impl Catalog {
-    /// Carries out a command, as far as that can be done, and gives the response. `copies` and `idle` are what is here.
-    pub(super) fn carry_out(
+    /// Executes a command as far as possible, and returns its response. `copies` and `idle` are the local versions.
+    pub(super) fn execute(
         &mut self,
         request: Request,
         (copies, idle): (&[ModelCopy], &BTreeMap<ModelName, Vec<ModelVersion>>),
@@ -103,7 +103,7 @@ impl Catalog {
                         self.commands(&inventory, params.by.as_deref().unwrap_or(&by))
                             .push(name, *version, *manifest)?;
                         tracing::info!(model = %name, %version, %manifest, by, "model added to the cluster");
-                        self.note_model((name, *version, *manifest), params.by.as_deref(), &by);
+                        self.audit_push((name, *version, *manifest), params.by.as_deref(), &by);
                     }
                     Ok(offered)
                 });
@@ -120,7 +120,7 @@ impl Catalog {
                 for version in removed.iter().flat_map(|result| &result.versions) {
                     let what = if params.restore { "restored" } else { "removed from the cluster" };
                     tracing::info!(model = %params.name, %version, by, "{what}");
-                    self.note_change(&params.name, &by, &format!("version {version} {what}"));
+                    self.audit_change(&params.name, &by, &format!("version {version} {what}"));
                 }
                 Reply::Remove(answer, removed)
             }
@@ -138,7 +138,7 @@ impl Catalog {
                     );
                 if let Ok(RollbackResult { version, .. }) = &outcome {
                     tracing::info!(model = %params.name, %version, by, "rolled back");
-                    self.note_change(&params.name, &by, &format!("rolled back to version {version}"));
+                    self.audit_change(&params.name, &by, &format!("rolled back to version {version}"));
                 }
                 Reply::Rollback(answer, outcome)
             }
@@ -173,16 +173,20 @@ impl Catalog {
         members: &[ListedMember<'a>],
         roster: &'a Roster,
         inventory: &Inventory<'_>,
-    ) -> Existing<'a> {
+    ) -> ExistingVersions<'a> {
         let others = || members.iter().filter(|member| member.node != self.own);
         let is_named = |copy: &&ModelCopy| copy.name.as_str().eq_ignore_ascii_case(name.as_str());
         let everywhere = copies.iter().chain(others().flat_map(|member| &member.shared.copies));
-        // What was just removed may be deleted there in this moment.
+        // A peer may be deleting a removed version at this moment.
         let present = others().filter(|member| member.is_present).flat_map(|member| &member.shared.copies);
         let present = present.filter(|copy| !is_removed(&self.records.desired, &self.known, copy));
-        Existing {
+        ExistingVersions {
             everywhere: everywhere.filter(is_named).collect(),
-            there: copies.iter().chain(present).filter(|copy| copy.name == *name && !copy.partial).collect(),
+            available: copies
+                .iter()
+                .chain(present)
+                .filter(|copy| copy.name == *name && !copy.partial)
+                .collect(),
             listed: roster.models().iter().filter(|model| model.name == *name).collect(),
             idle: inventory.idle(name).max(),
             roster,
@@ -194,7 +198,7 @@ impl Catalog {
         &mut self,
         params: &OfferParams,
         document: ModelManifest,
-        existing: &Existing<'_>,
+        existing: &ExistingVersions<'_>,
         server: &PieceServer,
         (needs, members): (&[Need], &[ListedMember<'_>]),
     ) -> Result<Offered, Fault> {
@@ -204,7 +208,7 @@ impl Catalog {
         let hash = manifest.hash();
         let result = |version, missing| Offered::Result(OfferResult { version, manifest: hash, missing });
         if let Some(other) = existing.everywhere.iter().find(|copy| copy.name != *name) {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "there is a model {} already, and names must differ by more than letter case: push it as {}",
                 other.name, other.name
             )));
@@ -219,12 +223,13 @@ impl Catalog {
             .chain(listed())
             .filter(is_active)
             .max();
-        // Whoever pushes what an earlier version had wants it to serve again, as the latest does.
-        let is_meant = |number: ModelVersion| match version {
+        // Pushing an older version's content should make it the latest, so without a number only the newest matches.
+        let is_target = |number: ModelVersion| match version {
             Some(wanted) => *wanted == number,
             None => newest.is_none_or(|newest| newest <= number),
         };
-        if let Some(same) = existing.there.iter().find(|copy| copy.manifest == hash && is_meant(copy.version))
+        if let Some(same) =
+            existing.available.iter().find(|copy| copy.manifest == hash && is_target(copy.version))
         {
             return Ok(result(same.version, Vec::new()));
         }
@@ -233,8 +238,8 @@ impl Catalog {
             offered.partial.copy.name == *name
                 && version.is_none_or(|version| version == offered.partial.copy.version)
         });
-        // The same content has the number that it had.
-        let known = existing.everywhere.iter().find(|copy| copy.manifest == hash && is_meant(copy.version));
+        // Identical content keeps its version number.
+        let known = existing.everywhere.iter().find(|copy| copy.manifest == hash && is_target(copy.version));
         let number = match (&offered, version.or(known.map(|copy| copy.version))) {
             (Some(offered), _) => offered.partial.copy.version,
             (None, Some(version)) => version,
@@ -251,7 +256,7 @@ impl Catalog {
             }
         };
         if let Some(other) = kept().find(|copy| copy.version == number && copy.manifest != hash) {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "{name} version {number} already exists with different content ({}): push it without \
                  --version to get the next number, or remove the other one with `lineside models rm {name} \
                  --version {number}`",
@@ -273,23 +278,23 @@ impl Catalog {
                 offered.partial.abandon();
                 return Err(fault);
             }
-            let is_update = newest.is_some() && (!existing.there.is_empty() || before.is_some());
+            let is_update = newest.is_some() && (!existing.available.is_empty() || before.is_some());
             if params.validate && self.needs_trial(&offered, is_update, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));
             }
             server.offered().remove(&hash);
-            let stored = offered.partial.finish().map_err(|error| no_room(&StoreError::Disk(error)))?;
+            let stored = offered.partial.finish().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
             self.stored.push(stored);
         }
         Ok(result(number, missing))
     }
 
-    /// Whether a version whose files have all arrived is loaded on trial. One that no node could load is rejected.
+    /// Whether a fully uploaded version needs a trial load. Rejects a version that no node could load.
     fn needs_trial(
         &self,
         offered: &Fetching,
         is_update: bool,
-        existing: &Existing<'_>,
+        existing: &ExistingVersions<'_>,
         server: &PieceServer,
     ) -> Result<bool, Fault> {
         let partial = &offered.partial;
@@ -297,20 +302,20 @@ impl Catalog {
             existing.here.iter().any(|copy| copy.serves && used.matches(&copy.name, copy.version))
         };
         match check_push(partial, existing.roster, &self.records.desired) {
-            // Otherwise its load tells, on the machines that have its models.
+            // A trial needs the pipeline's models. Without them, errors surface on the machines that load it.
             Ok(Some(models)) => Ok(models.iter().all(serves_here)),
-            // The first version of a model has nothing to inherit or lose, and its load says what is wrong with it.
+            // A first version has nothing to inherit or lose, and its regular load reports any errors.
             Ok(None) => Ok(is_update),
             Err(why) => {
-                // Its number is free for the next push.
+                // Release the version number for the next push.
                 server.offered().remove(&partial.copy.manifest);
                 partial.abandon();
-                Err(refused(why))
+                Err(rejected(why))
             }
         }
     }
 
-    /// Makes room for a version that is brought in.
+    /// Allocates storage for a pushed version.
     fn begin(
         &self,
         name: &ModelName,
@@ -340,8 +345,8 @@ impl Catalog {
                 "this member is at its limit of concurrent model uploads; try again when one has finished";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(10_000));
         }
-        let partial = self.store.begin(&copy, manifest).map_err(|error| no_room(&error))?;
-        let here = partial.here().map_err(|error| no_room(&StoreError::Disk(error)))?;
+        let partial = self.store.begin(&copy, manifest).map_err(|error| storage_fault(&error))?;
+        let here = partial.here().map_err(|error| storage_fault(&StoreError::Disk(error)))?;
         let offered = Fetching::new(partial, here);
         server.offered().insert(copy.manifest, Arc::clone(&offered));
         Ok(offered)
@@ -378,10 +383,10 @@ fn next_version(
     ModelVersion(highest.map_or(1, |highest| highest.0.saturating_add(1)))
 }
 
-fn refused(text: String) -> Fault {
+fn rejected(text: String) -> Fault {
     Fault::new(FaultCode::InvalidRequest, text)
 }
 
-fn no_room(error: &StoreError) -> Fault {
+fn storage_fault(error: &StoreError) -> Fault {
     Fault::new(FaultCode::LimitExceeded, format!("it cannot be kept here: {error}"))
 }

@@ -14,10 +14,10 @@ use super::push_targets;
 /// Longest wait for a trial load.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What the catalog knows of a rollback that is not carried out.
+/// The result of a rollback's dry run in the catalogue.
 pub struct RollbackPlan {
     pub(super) result: RollbackResult,
-    /// Where the target is on this machine.
+    /// The local repository that holds the target version.
     pub(super) repository: Option<PathBuf>,
     pub(super) serving: Option<Capabilities>,
 }
@@ -45,10 +45,10 @@ impl RollbackPlan {
     }
 }
 
-/// Asks the members in the order of a rollback, until one has the target.
+/// Checks a rollback on the first member that has its target version, in the order of [`push_targets`].
 ///
 /// # Errors
-/// The rollback would be rejected, or no member can tell what it would do.
+/// The rollback would be rejected, or no member can check it.
 pub async fn check_rollback(
     mesh: &Mesh,
     rows: &[MemberRow],
@@ -71,7 +71,7 @@ pub async fn check_rollback(
             {
                 return Err(fault);
             }
-            // It is busy or away, or runs an earlier release.
+            // The member is busy or unreachable, or runs an earlier release.
             Ok(Err(_)) | Err(_) => {}
         }
     }

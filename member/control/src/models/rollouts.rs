@@ -1,4 +1,4 @@
-//! New versions that prove themselves: what one node has decided holds for all, and none begins before the others have it.
+//! Coordinates canary rollouts: one node's decision applies to all, and none starts before its peers have the version.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use lineside_wire::{MemberRow, MemberState, ModelName, ModelState, ModelVersion,
 
 use crate::cluster::state::ClusterState;
 
-/// Of each model with a rollout here, the members that have yet to load its new version.
-type Lacking = Vec<(ModelName, Vec<String>)>;
+/// For each model with a local rollout, the members that have yet to load the new version.
+type PendingMembers = Vec<(ModelName, Vec<String>)>;
 
-/// Tells the node what the others say of new versions, at each change, until it is aborted.
+/// Passes the peers' rollout states to the local node on every change, until it is aborted.
 pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -> &'static str {
     let mut members = cluster_state.changed();
     let mut models = node.changed();
-    let mut told = None;
+    let mut previous = None;
     loop {
         members.borrow_and_update();
         models.borrow_and_update();
         let running = node.rollouts();
         let roster = cluster_state.roster();
-        let now = (words(&roster, own), lacking(&roster, own, &running), running);
-        if told.as_ref() != Some(&now) {
+        let now = (peer_rollouts(&roster, own), pending_members(&roster, own, &running), running);
+        if previous.as_ref() != Some(&now) {
             node.rollouts_elsewhere(&now.0, &now.1);
-            told = Some(now);
+            previous = Some(now);
         }
         tokio::select! {
             changed = members.changed() => if changed.is_err() { return "the roster" },
@@ -33,16 +33,16 @@ pub async fn follow(node: Node, own: NodeId, cluster_state: Arc<ClusterState>) -
     }
 }
 
-/// The other members, with what they say of themselves.
+/// Returns the other members with their announced states.
 fn others(roster: &Roster, own: NodeId) -> impl Iterator<Item = (&MemberRow, &MemberState)> {
     let others = roster.rows().iter().filter(move |row| row.node != own);
     others.filter_map(|row| Some((row, row.member.as_ref()?)))
 }
 
-fn words(roster: &Roster, own: NodeId) -> Vec<RolloutWord> {
+fn peer_rollouts(roster: &Roster, own: NodeId) -> Vec<RolloutWord> {
     let models =
         others(roster, own).flat_map(|(row, member)| member.models.iter().map(move |model| (row, model)));
-    let words = models.filter_map(|(row, model)| {
+    let peer_rollouts = models.filter_map(|(row, model)| {
         Some(RolloutWord {
             member: row.name.clone(),
             name: model.name.clone(),
@@ -50,27 +50,28 @@ fn words(roster: &Roster, own: NodeId) -> Vec<RolloutWord> {
             info: model.engine.as_ref()?.rollout.clone()?,
         })
     });
-    words.collect()
+    peer_rollouts.collect()
 }
 
-/// Only members that copy models get a new version by themselves: nobody waits for others.
-fn lacking(roster: &Roster, own: NodeId, running: &[(ModelName, ModelVersion)]) -> Lacking {
+/// Returns the members that each rollout waits for. Only those that share models count, since no others get the version
+/// automatically.
+fn pending_members(roster: &Roster, own: NodeId, running: &[(ModelName, ModelVersion)]) -> PendingMembers {
     let shares = |member: &MemberState| member.shared.is_some() && !member.draining;
-    let is_here = |row: &MemberRow| row.state.parse().is_ok_and(Standing::is_present);
+    let is_up = |row: &MemberRow| row.state.parse().is_ok_and(Standing::is_present);
     let own_shares = roster.rows().iter().find(|row| row.node == own);
     let own_shares = own_shares.and_then(|row| row.member.as_ref()).is_some_and(shares);
     let lacks = |member: &MemberState, name: &ModelName, version: ModelVersion| {
-        let mut of_model = member.models.iter().filter(|model| model.name == *name);
+        let mut versions = member.models.iter().filter(|model| model.name == *name);
         let is_decided = |state: ModelState| matches!(state, ModelState::Ready | ModelState::Unavailable);
-        of_model.clone().any(|model| model.state == ModelState::Ready)
-            && !of_model.any(|model| model.version == version && is_decided(model.state))
+        versions.clone().any(|model| model.state == ModelState::Ready)
+            && !versions.any(|model| model.version == version && is_decided(model.state))
     };
-    let of = |(name, version): &(ModelName, ModelVersion)| {
-        let others = others(roster, own).filter(|(row, member)| own_shares && is_here(row) && shares(member));
-        let lacking = others.filter(|(_, member)| lacks(member, name, *version));
-        (name.clone(), lacking.map(|(row, _)| row.name.clone()).collect())
+    let pending_for = |(name, version): &(ModelName, ModelVersion)| {
+        let others = others(roster, own).filter(|(row, member)| own_shares && is_up(row) && shares(member));
+        let pending_members = others.filter(|(_, member)| lacks(member, name, *version));
+        (name.clone(), pending_members.map(|(row, _)| row.name.clone()).collect())
     };
-    running.iter().map(of).collect()
+    running.iter().map(pending_for).collect()
 }
 
 #[cfg(test)]
@@ -115,7 +116,7 @@ mod tests {
         let own = rows[0].node;
         let roster = Roster::new(list(rows));
         let name: ModelName = "weld".parse().unwrap();
-        let lacking = lacking(&roster, own, &[(name.clone(), ModelVersion(2))]);
-        assert_eq!(lacking, [(name, vec!["paint".to_owned(), "weld".to_owned()])]);
+        let pending_members = pending_members(&roster, own, &[(name.clone(), ModelVersion(2))]);
+        assert_eq!(pending_members, [(name, vec!["paint".to_owned(), "weld".to_owned()])]);
     }
 }

@@ -1,4 +1,4 @@
-//! Gives away the files of models, piece by piece, to members that lack them.
+//! Serves model files to other members, piece by piece.
 
 use std::{
     collections::BTreeMap,
@@ -32,73 +32,73 @@ use super::{
     rollback_check::RollbackPlan,
 };
 
-/// Requests of people that wait: each takes milliseconds.
+/// Queue capacity for operator commands, each of which takes milliseconds.
 const REQUESTS_MAX: usize = 16;
 
-/// A piece goes in parts of this length, spread over its time: sent at once, it would hold up all calls for milliseconds.
-const PART_BYTES: usize = 64 << 10;
+/// A piece is paced out in chunks of this size. A single burst would delay all calls by milliseconds.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Longest wait of a piece for its turn. Whoever would wait longer does better to ask another member.
+/// Maximum queue time of a piece. Beyond it, the caller is better off with another member.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long a version that is being brought in is kept without another piece of it.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
+/// How long an incomplete push is kept after its last piece.
+const PUSH_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A version that can be given away: its manifest, and where its files lie.
+/// A version that peers can fetch: its manifest and local files.
 #[derive(Clone, Debug)]
 pub struct VersionSource {
     pub manifest: Arc<Manifest>,
     pub files: Arc<BTreeMap<String, PathBuf>>,
 }
 
-/// A version that is being fetched: what is here of it can be given away, too.
+/// A version that is being fetched or pushed. The pieces fetched so far can already be served to peers.
 #[derive(Debug)]
 pub struct Fetching {
     pub partial: PartialCopy,
-    here: Mutex<Vec<bool>>,
-    /// When the last piece came.
-    moved: Mutex<Instant>,
+    received: Mutex<Vec<bool>>,
+    /// When the last piece arrived.
+    progress_at: Mutex<Instant>,
 }
 
 impl Fetching {
-    pub(crate) fn new(partial: PartialCopy, here: Vec<bool>) -> Arc<Self> {
-        Arc::new(Self { partial, here: Mutex::new(here), moved: Mutex::new(Instant::now()) })
+    pub(crate) fn new(partial: PartialCopy, received: Vec<bool>) -> Arc<Self> {
+        Arc::new(Self { partial, received: Mutex::new(received), progress_at: Mutex::new(Instant::now()) })
     }
 
-    fn here(&self) -> MutexGuard<'_, Vec<bool>> {
-        self.here.lock().unwrap_or_else(PoisonError::into_inner)
+    fn received(&self) -> MutexGuard<'_, Vec<bool>> {
+        self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a piece is written.
+    /// Marks a piece as written.
     pub(crate) fn arrived(&self, piece: u32) {
-        if let Some(here) = self.here().get_mut(piece as usize) {
-            *here = true;
+        if let Some(received) = self.received().get_mut(piece as usize) {
+            *received = true;
         }
-        *self.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.progress_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Whether nothing has come for so long that whoever brings it in has gone.
-    pub(crate) fn is_given_up(&self) -> bool {
-        GIVEN_UP_AFTER < self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    /// Whether the push has been idle for longer than [`PUSH_IDLE_TIMEOUT`].
+    pub(crate) fn is_abandoned(&self) -> bool {
+        PUSH_IDLE_TIMEOUT < self.progress_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
     fn has(&self, piece: u32) -> bool {
-        self.here().get(piece as usize).copied().unwrap_or_default()
+        self.received().get(piece as usize).copied().unwrap_or_default()
     }
 
-    /// The pieces that are here, as ranges.
+    /// Returns the stored pieces, as ranges.
     fn held(&self) -> HeldPieces {
         HeldPieces { ranges: self.ranges(true) }
     }
 
-    /// Those that are missing.
+    /// Returns the missing pieces, as `(first, count)` ranges.
     pub(crate) fn missing(&self) -> Vec<(u32, u32)> {
         self.ranges(false)
     }
 
     fn ranges(&self, wanted: bool) -> Vec<(u32, u32)> {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
-        for (piece, _) in (0..).zip(self.here().iter()).filter(|(_, here)| **here == wanted) {
+        for (piece, _) in (0..).zip(self.received().iter()).filter(|(_, received)| **received == wanted) {
             match ranges.last_mut() {
                 Some((first, count)) if *first + *count == piece => *count += 1,
                 Some(_) | None => ranges.push((piece, 1)),
@@ -108,34 +108,34 @@ impl Fetching {
     }
 }
 
-/// Something that a person wants of the cluster's models. The catalog decides.
+/// An operator's command on the cluster's models, for the catalogue to execute.
 pub enum Request {
     Offer {
         params: OfferParams,
         manifest: ModelManifest,
         by: String,
         needs: Vec<Need>,
-        answer: Answer<Offered>,
+        answer: ReplySender<Offered>,
     },
     Remove {
         params: RemoveParams,
         by: String,
         needs: Vec<Need>,
-        answer: Answer<RemoveResult>,
+        answer: ReplySender<RemoveResult>,
     },
     Rollback {
         params: RollbackParams,
         by: String,
         needs: Vec<Need>,
-        answer: Answer<RollbackResult>,
+        answer: ReplySender<RollbackResult>,
     },
     PlanRollback {
         params: RollbackParams,
-        answer: Answer<RollbackPlan>,
+        answer: ReplySender<RollbackPlan>,
     },
 }
 
-/// The params of `models.rollback`, with the caller for whom a gateway asks.
+/// The parameters of `models.rollback`, including the user on whose behalf a gateway calls.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RollbackOrder {
     pub name: ModelName,
@@ -147,12 +147,12 @@ pub struct RollbackOrder {
 pub enum Offered {
     /// Pieces are missing, or the version is in the cluster.
     Result(OfferResult),
-    /// All pieces are here. Before the version enters the cluster it must load, and have these capabilities of an earlier one.
+    /// All pieces have arrived. To be accepted, the version must load and retain its predecessor's capabilities.
     Unvalidated(Arc<Fetching>, Option<(ModelVersion, Capabilities)>),
 }
 
 impl Request {
-    /// The model that it is about.
+    /// Returns the name of the affected model.
     pub const fn name(&self) -> &ModelName {
         match self {
             Self::Offer { params, .. } => &params.name,
@@ -162,13 +162,13 @@ impl Request {
     }
 }
 
-pub(super) type Answer<T> = oneshot::Sender<Result<T, Fault>>;
+pub(super) type ReplySender<T> = oneshot::Sender<Result<T, Fault>>;
 
-/// Answers the calls by which models are copied, brought in and removed.
+/// Serves the calls that replicate, push and remove models.
 pub struct PieceServer {
     node: Node,
     requests: mpsc::Sender<Request>,
-    /// Versions that are being brought in.
+    /// The pushes in progress.
     offered: Mutex<BTreeMap<ContentHash, Arc<Fetching>>>,
     sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
     desired: ArcSwap<DesiredState>,
@@ -179,9 +179,10 @@ pub struct PieceServer {
 }
 
 impl PieceServer {
-    /// Gives and takes so many bytes a second at most, and fewer while the node has calls; 0 does not limit it.
+    /// Creates a server that limits uploads and downloads to `bytes_per_second` each, or less while the node serves
+    /// calls. 0 means unlimited.
     pub fn new(node: Node, bytes_per_second: u64) -> (Arc<Self>, mpsc::Receiver<Request>) {
-        let (requests, to_do) = mpsc::channel(REQUESTS_MAX);
+        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let pace = || Mutex::new(Pace::new(bytes_per_second, Instant::now()));
         let server = Self {
             node,
@@ -194,7 +195,7 @@ impl PieceServer {
             downloads: pace(),
             files: FileWorker::default(),
         };
-        (Arc::new(server), to_do)
+        (Arc::new(server), receiver)
     }
 
     /// The desired state that this member has published.
@@ -214,25 +215,27 @@ impl PieceServer {
         self.fetching.store(fetching);
     }
 
-    /// The versions that are being brought in.
+    /// Locks the pushes in progress.
     pub(crate) fn offered(&self) -> MutexGuard<'_, BTreeMap<ContentHash, Arc<Fetching>>> {
         self.offered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long to wait before so many bytes are asked for.
+    /// Reserves download bandwidth for `bytes`, and returns the delay before requesting them.
     pub(crate) fn download_wait(&self, bytes: usize) -> Duration {
-        self.turn(&self.downloads, bytes, Duration::MAX).map(|turn| turn.wait).unwrap_or_default()
+        self.reserve(&self.downloads, bytes, Duration::MAX)
+            .map(|reservation| reservation.wait)
+            .unwrap_or_default()
     }
 
-    /// When so many bytes may go; the wait is an error where it is longer than `most`.
-    fn turn(&self, pace: &Mutex<Pace>, bytes: usize, most: Duration) -> Result<Turn, Duration> {
+    /// Reserves bandwidth for `bytes`. Fails with the required delay if that exceeds `wait_max`.
+    fn reserve(&self, pace: &Mutex<Pace>, bytes: usize, wait_max: Duration) -> Result<Reservation, Duration> {
         let load = self.node.load();
         let calls = self.node.usage().iter().map(|model| model.calls).sum();
         let mut pace = pace.lock().unwrap_or_else(PoisonError::into_inner);
         pace.saw(load.running, load.slots, calls);
         let now = Instant::now();
-        let wait = pace.take_within(bytes, now, most)?;
-        Ok(Turn { wait, lasts: pace.busy_for(now).saturating_sub(wait) })
+        let wait = pace.take_within(bytes, now, wait_max)?;
+        Ok(Reservation { wait, duration: pace.busy_for(now).saturating_sub(wait) })
     }
 
     pub fn serve(self: &Arc<Self>, call: Incoming) -> Served {
@@ -273,7 +276,7 @@ impl PieceServer {
             method::MODELS_REMOVE => {
                 let remove = async {
                     let params = decode_part(&params)?;
-                    self.ask(|answer| Request::Remove { params, by, needs, answer }).await
+                    self.submit(|answer| Request::Remove { params, by, needs, answer }).await
                 };
                 respond(reply, remove.await);
             }
@@ -284,7 +287,7 @@ impl PieceServer {
                     // The peer comes first, so that it cannot hide behind a long name.
                     let by =
                         caller.map_or_else(|| by.clone(), |caller| format!("{} for {caller}", peer.name));
-                    self.ask(|answer| Request::Rollback { params, by, needs, answer }).await
+                    self.submit(|answer| Request::Rollback { params, by, needs, answer }).await
                 };
                 respond(reply, rollback.await);
             }
@@ -292,7 +295,7 @@ impl PieceServer {
                 let check = async {
                     let params: RollbackParams = decode_part(&params)?;
                     let name = params.name.clone();
-                    self.ask(|answer| Request::PlanRollback { params, answer })
+                    self.submit(|answer| Request::PlanRollback { params, answer })
                         .await?
                         .check(&self.node, name)
                         .await
@@ -304,23 +307,24 @@ impl PieceServer {
                 respond(reply, put.await.map(|()| Empty {}));
             }
             _ => match async { self.piece(decode_part(&params)?, peer.role).await }.await {
-                Ok((bytes, lasts)) => send_slowly(bytes, lasts, reply).await,
+                Ok((bytes, duration)) => send_paced(bytes, duration, reply).await,
                 Err(fault) => reply.fail(&fault, None),
             },
         }
     }
 
     /// Hands a command to the catalog, and waits for its response.
-    async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Fault> {
-        let (answer, answered) = oneshot::channel();
+    async fn submit<T>(&self, request: impl FnOnce(ReplySender<T>) -> Request) -> Result<T, Fault> {
+        let (answer, response) = oneshot::channel();
         self.requests.try_send(request(answer)).map_err(|_| {
             let text = "this member is at its limit of concurrent model distribution requests";
             Fault::new(FaultCode::Busy, text).retry_after_ms(1_000)
         })?;
-        answered.await.unwrap_or_else(|_| Err(leaving()))
+        response.await.unwrap_or_else(|_| Err(shutting_down()))
     }
 
-    /// Validates outside the catalog, which must go on meanwhile: a large model takes minutes to load.
+    /// Handles an offer. Validation runs outside the catalogue, which must not block while a large model loads for
+    /// minutes.
     async fn offer(
         &self,
         mut params: OfferParams,
@@ -338,7 +342,7 @@ impl PieceServer {
                 needs: needs.to_vec(),
                 answer,
             };
-            match self.ask(request).await? {
+            match self.submit(request).await? {
                 Offered::Result(result) => return Ok(result),
                 Offered::Unvalidated(offered, before) => {
                     self.validate(&offered.partial, before, followers).await?;
@@ -374,7 +378,7 @@ impl PieceServer {
             }
             (Ok(_), None) => return Ok(()),
         };
-        // Its number is free for the next push.
+        // Release the version number for the next push.
         self.offered().remove(&partial.copy.manifest);
         let remedy = if broken.is_some() {
             "Change region and model together in the web UI, or set the station's `version` first"
@@ -391,7 +395,7 @@ impl PieceServer {
         Err(Fault::new(FaultCode::InvalidRequest, text))
     }
 
-    /// Writes a piece of what is being brought in.
+    /// Writes a piece of a push.
     async fn put(&self, PieceParams { manifest, piece }: PieceParams, bytes: Bytes) -> Result<(), Fault> {
         let offered = self.offered().get(&manifest).cloned();
         let offered = offered.ok_or_else(|| {
@@ -427,7 +431,7 @@ impl PieceServer {
         let ManifestParams { manifest } = decode_part(&call.params)?;
         let whole = self.sources.load().get(&manifest).map(|source| Arc::clone(&source.manifest));
         let partial = || self.fetching(manifest).map(|fetching| Arc::clone(&fetching.partial.manifest));
-        whole.or_else(partial).ok_or_else(not_here)
+        whole.or_else(partial).ok_or_else(not_found)
     }
 
     fn held(&self, call: &Incoming) -> Result<HeldPieces, Fault> {
@@ -435,11 +439,11 @@ impl PieceServer {
         let whole = self.sources.load().get(&manifest).map(|source| source.manifest.pieces());
         match whole {
             Some(count) => Ok(HeldPieces { ranges: vec![(0, count)] }),
-            None => self.fetching(manifest).map(|fetching| fetching.held()).ok_or_else(not_here),
+            None => self.fetching(manifest).map(|fetching| fetching.held()).ok_or_else(not_found),
         }
     }
 
-    /// A piece, and how long it is to take on its way.
+    /// Reads a piece, and returns it with the duration over which to send it.
     async fn piece(
         &self,
         PieceParams { manifest, piece }: PieceParams,
@@ -450,58 +454,59 @@ impl PieceServer {
         let known = match (&source, &partial) {
             (Some(source), _) => Arc::clone(&source.manifest),
             (None, Some(fetching)) => Arc::clone(&fetching.partial.manifest),
-            (None, None) => return Err(not_here()),
+            (None, None) => return Err(not_found()),
         };
-        let (bytes, path) = known.piece(piece).map(|piece| (piece.bytes, piece.path)).ok_or_else(not_here)?;
-        // A gateway needs what a push by HTTP inherits. Weights are for those that run them.
+        let (bytes, path) =
+            known.piece(piece).map(|piece| (piece.bytes, piece.path)).ok_or_else(not_found)?;
+        // A gateway needs only the files that an HTTP push inherits. Weights are for members that run models.
         if role == Role::Gateway && !is_inheritable(path) {
             return Err(Fault::new(
                 FaultCode::PermissionDenied,
                 "a gateway gets settings, labels and tokenizers only: use a machine that runs models",
             ));
         }
-        let turn = self.turn(&self.uploads, bytes, WAIT_MAX).map_err(|wait| {
+        let reservation = self.reserve(&self.uploads, bytes, WAIT_MAX).map_err(|wait| {
             let text = "this member is at its limit of concurrent model downloads; try another member";
             let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             Fault::new(FaultCode::Busy, text).retry_after_ms(ms)
         })?;
-        sleep(turn.wait).await;
+        sleep(reservation.wait).await;
         let read = move || {
             yield_to_the_network();
-            let place = |path: &str| {
+            let resolve = |path: &str| {
                 let source = source.as_ref();
                 source.and_then(|source| source.files.get(path)).cloned().unwrap_or_default()
             };
             let read = match &partial {
                 Some(fetching) => fetching.partial.read(piece),
-                None => read_piece(&known, piece, place),
+                None => read_piece(&known, piece, resolve),
             };
             read.map_err(|error| error.to_string())
         };
         match self.files.run(read).await {
-            Ok(bytes) => Ok((bytes.into(), turn.lasts)),
-            // Deleted a moment ago, most likely: others have it.
+            Ok(bytes) => Ok((bytes.into(), reservation.duration)),
+            // The file was most likely just deleted. The caller can try another holder.
             Err(error) => {
                 tracing::debug!(%manifest, piece, %error, "cannot read a model chunk");
-                Err(not_here())
+                Err(not_found())
             }
         }
     }
 }
 
-/// When some bytes may go, and how long they are to take.
-struct Turn {
+/// A bandwidth reservation: the delay before a transfer, and its duration.
+struct Reservation {
     wait: Duration,
-    lasts: Duration,
+    duration: Duration,
 }
 
-/// Sends a piece as a streamed result, whose parts are spread over so long.
-async fn send_slowly(piece: Bytes, lasts: Duration, mut reply: Responder) {
-    let begun = Instant::now();
-    for at in (0..piece.len()).step_by(PART_BYTES) {
-        sleep_until(begun + lasts.mul_f64(at as f64 / piece.len() as f64)).await;
+/// Streams a piece in chunks, spread evenly over `duration`.
+async fn send_paced(piece: Bytes, duration: Duration, mut reply: Responder) {
+    let start = Instant::now();
+    for at in (0..piece.len()).step_by(CHUNK_BYTES) {
+        sleep_until(start + duration.mul_f64(at as f64 / piece.len() as f64)).await;
         let mut payload = PayloadBuilder::new();
-        payload.push(piece.slice(at..piece.len().min(at + PART_BYTES)));
+        payload.push(piece.slice(at..piece.len().min(at + CHUNK_BYTES)));
         match reply.item(&Empty {}, payload).await {
             Ok(()) => {}
             Err(NotSent::Gone) => return,
@@ -518,10 +523,10 @@ fn respond<T: Serialize>(reply: Responder, outcome: Result<T, Fault>) {
     }
 }
 
-fn leaving() -> Fault {
+fn shutting_down() -> Fault {
     Fault::new(FaultCode::Draining, "this member is shutting down; try another member")
 }
 
-fn not_here() -> Fault {
+fn not_found() -> Fault {
     Fault::new(FaultCode::ModelNotFound, "this member does not have that content")
 }

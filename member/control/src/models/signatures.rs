@@ -1,8 +1,8 @@
-//! Signed models: what the authority signs of them, and where its signature lies.
+//! Model signatures: what the CA signs, and where the signature is stored.
 //!
-//! The signature is a file beside the model's: `weld/2/model.onnx.signature`, `press.onnx.signature`. So it travels with
-//! the version, whoever copies it. It is of the name and of all files, also settings and labels, which decide what an
-//! answer means.
+//! The signature is a file beside the model, such as `weld/2/model.onnx.signature` or `press.onnx.signature`, so it is
+//! copied with the version. It covers the name and all files, including settings and labels, which determine what a
+//! response means.
 
 use std::{
     collections::BTreeMap,
@@ -15,41 +15,42 @@ use lineside_distribution::Manifest;
 use lineside_node::LoadCheck;
 use lineside_wire::{ContentHash, ModelName};
 
-/// Behind the name of a model's file.
-const ENDING: &str = ".onnx.signature";
+/// The file name suffix of a signature.
+const SUFFIX: &str = ".onnx.signature";
 
-/// Longest file that is read as a signature, in bytes.
+/// Maximum size of a signature file.
 const BYTES_MAX: u64 = 1024;
 
-/// The file that the signature of a model's file is written to.
+/// Returns the path of a model file's signature.
 #[must_use]
 pub fn signature_path(model: &Path) -> PathBuf {
-    model.with_extension(&ENDING[1..])
+    model.with_extension(&SUFFIX[1..])
 }
 
-/// The file for the signature of a model's file together with the files that it inherits when it is pushed.
+/// Returns the path of the signature that also covers the files that a pushed model inherits.
 #[must_use]
 pub fn inherited_signature_path(model: &Path) -> PathBuf {
-    model.with_extension(format!("inherited{ENDING}"))
+    model.with_extension(format!("inherited{SUFFIX}"))
 }
 
-/// What a signature is of: the hash of all files of a version but signatures. Blocks, as it reads them.
+/// Returns the hash that a signature covers: all files of a version except signatures. Does blocking I/O.
 ///
 /// # Errors
-/// A file cannot be read, or they are too many.
+/// A file cannot be read, or there are too many.
 pub fn signed_contents(files: &BTreeMap<String, PathBuf>) -> io::Result<ContentHash> {
-    let signed = files.iter().filter(|(path, _)| !path.ends_with(ENDING));
+    let signed = files.iter().filter(|(path, _)| !path.ends_with(SUFFIX));
     let signed = signed.map(|(path, file)| (path.clone(), file.clone())).collect();
     Ok(Manifest::of_files(&signed)?.hash())
 }
 
-/// Lets only those versions be loaded that the authority has signed.
+/// Returns a load check that accepts only versions signed by the CA.
 pub fn only_signed(credentials: Credentials) -> LoadCheck {
     LoadCheck::new(move |name, files| check(name, files, &credentials.identity()))
 }
 
-/// Has rejected versions checked again whenever this member trusts somebody else: one that was off while the authority's key
-/// changed knows the new one only some time after its start. Until it is aborted.
+/// Rechecks rejected versions whenever the trust list changes, until it is aborted.
+///
+/// A member that was off during a CA rotation learns the new key only some time after it starts.
 pub async fn follow_trust(check: LoadCheck, credentials: Credentials) -> &'static str {
     let mut changes = credentials.changes();
     loop {
@@ -62,7 +63,7 @@ pub async fn follow_trust(check: LoadCheck, credentials: Credentials) -> &'stati
 
 fn check(name: &ModelName, files: &BTreeMap<String, PathBuf>, identity: &Identity) -> Result<(), String> {
     let contents = signed_contents(files).map_err(|error| format!("its files cannot be read: {error}"))?;
-    let signatures = files.iter().filter(|(path, _)| path.ends_with(ENDING));
+    let signatures = files.iter().filter(|(path, _)| path.ends_with(SUFFIX));
     let mut signatures =
         signatures.filter_map(|(_, file)| lineside_certs::disk::read(file, BYTES_MAX).ok()?);
     if signatures.any(|signature| identity.trust().has_signed_model(name, contents, &signature)) {

@@ -12,7 +12,7 @@ pub struct PushedKeys {
 }
 
 impl PushedKeys {
-    /// Reads them from a pushed file.
+    /// Parses the entries of a pushed file.
     pub fn of(text: &str) -> Self {
         Self { keys: entries(text).into_keys().collect(), replaces_all: text.starts_with(REPLACES_ALL) }
     }

@@ -7,9 +7,9 @@ use lineside_member_config::{NamedFile, Origin, merge::entries};
 use lineside_wire::{Diagnostic, RevisionId, SettingsRevision, Severity};
 
 /// The subject of these diagnostics.
-pub(super) const ABOUT: &str = "settings";
+pub(super) const SUBJECT: &str = "settings";
 
-/// Most keys named in one message: the state of a member must fit a greeting.
+/// Maximum number of keys in one message, because a member's state must fit a greeting.
 const KEYS_MAX: usize = 6;
 
 /// Longest reason quoted in a message, in characters.
@@ -108,7 +108,7 @@ fn list(keys: &BTreeSet<String>) -> String {
 }
 
 fn problem(message: String) -> Diagnostic {
-    Diagnostic { severity: Severity::Problem, about: ABOUT.to_owned(), model: None, message }
+    Diagnostic { severity: Severity::Problem, about: SUBJECT.to_owned(), model: None, message }
 }
 
 fn warning(message: String) -> Diagnostic {

@@ -13,18 +13,18 @@ use lineside_wire::{
 use tokio::time::sleep;
 
 /// Interval at which the lease is renewed. Members drop it after 30 s.
-const RENEW_EVERY: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The keys of a station that 0.4.0 lacks.
 const NEW_STATION_KEYS: [&str; 5] = ["standby", "version", "threshold", "recipe_name", "ok_images_kept"];
 
-/// What 0.4.0 says of a recipe that is a table, and of the recipe 0.
+/// Fragments of the errors with which 0.4.0 rejects a recipe table and recipe 0.
 const EARLIER_RECIPES: [&str; 2] = ["1 to 65535, to models,", "numbers other than 0"];
 
 /// Why a member has not stored a push.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// It cannot use the settings, or another push is in progress.
+    /// The settings are invalid on the member, or another push is in progress.
     #[error("{0}")]
     Rejected(String),
     #[error("{0}")]
@@ -35,14 +35,14 @@ pub enum ApplyError {
 pub struct SettingsPush<'a> {
     pub client: &'a Client,
     text: String,
-    /// `None` without an administrator's certificate: a member's own one only changes that member.
+    /// `None` without an admin certificate. A member's own certificate can change only that member.
     revision: Option<SettingsRevision>,
-    /// The members that know revisions. The others run an earlier release.
+    /// The members that support revisions. The others run an earlier release.
     relays: BTreeSet<NodeId>,
 }
 
 impl<'a> SettingsPush<'a> {
-    /// Signs the text as the revision after all that the members have, also those that `to` does not select.
+    /// Signs `text` as a revision newer than any on the members, including members that `to` does not select.
     pub async fn new(
         client: &'a Client,
         rows: &[MemberRow],
@@ -91,12 +91,13 @@ impl<'a> SettingsPush<'a> {
         self.revision.as_ref().map(|revision| revision.header.id)
     }
 
-    /// Puts members into the order of every push, so that of two at once the second fails at the first member.
+    /// Sorts members into the order that all pushes use, so that the second of two concurrent pushes fails at the first
+    /// member.
     pub fn sort(&self, members: &mut [&MemberRow]) {
         members.sort_by_key(|row| (!self.is_relay(row.node), row.node));
     }
 
-    /// Has every member store the settings, or none. The error has the member that did not.
+    /// Stores the settings on all members, or on none. The error names the member that failed.
     pub async fn apply_all<'r>(&self, members: &[&'r MemberRow]) -> Result<(), (&'r MemberRow, ApplyError)> {
         for (index, row) in members.iter().enumerate() {
             let error = match self.ask(row.node, SettingsStep::Apply).await {
@@ -107,9 +108,10 @@ impl<'a> SettingsPush<'a> {
                 }
                 Err(error) => ApplyError::Lost(error),
             };
-            // Only those that were asked: a member of an earlier release would roll back another administrator's push.
+            // Only on the members called so far: one of an earlier release would roll back another administrator's
+            // push.
             for row in &members[..=index] {
-                // One that cannot be told rolls back when the lease expires.
+                // An unreachable member rolls back when the lease expires.
                 drop(self.ask(row.node, SettingsStep::TakeBack).await);
             }
             return Err((row, error));
@@ -117,7 +119,7 @@ impl<'a> SettingsPush<'a> {
         Ok(())
     }
 
-    /// Whether a member knows revisions.
+    /// Whether a member supports revisions.
     fn is_relay(&self, node: NodeId) -> bool {
         self.relays.contains(&node)
     }
@@ -127,7 +129,7 @@ impl<'a> SettingsPush<'a> {
         self.revision.is_some() && !self.relays.is_empty()
     }
 
-    /// Has one member carry out a step. Earlier releases ignore the revision.
+    /// Runs a step on one member. Earlier releases ignore the revision.
     pub async fn ask(&self, node: NodeId, step: SettingsStep) -> Result<SettingsResult, AskError> {
         let has_text = matches!(step, SettingsStep::Check | SettingsStep::Apply);
         let text = if has_text { self.text.clone() } else { String::new() };
@@ -138,7 +140,7 @@ impl<'a> SettingsPush<'a> {
         };
         let mut result: SettingsResult =
             self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await?;
-        // It would blame settings that are valid.
+        // An earlier release rejects newer settings as invalid, so replace its misleading error.
         let is_unknown = |key: &&str| {
             let words = format!("unknown key stations.{key}");
             let ends = |rest: &str| rest.starts_with([':', ' ']);
@@ -147,8 +149,8 @@ impl<'a> SettingsPush<'a> {
                 .iter()
                 .any(|mistake| mistake.split_once(&words).is_some_and(|(_, rest)| ends(rest)))
         };
-        let is_of_recipes = |mistake: &String| EARLIER_RECIPES.iter().any(|words| mistake.contains(*words));
-        let recipes = result.mistakes.iter().any(is_of_recipes).then_some("recipes");
+        let is_recipe_error = |mistake: &String| EARLIER_RECIPES.iter().any(|words| mistake.contains(*words));
+        let recipes = result.mistakes.iter().any(is_recipe_error).then_some("recipes");
         if let Some(key) = NEW_STATION_KEYS.into_iter().find(is_unknown).or(recipes) {
             result.mistakes =
                 vec![format!("runs an earlier release, which cannot take `{key}`: upgrade it first")];
@@ -160,9 +162,9 @@ impl<'a> SettingsPush<'a> {
     pub async fn leased<T>(&self, members: &[&MemberRow], work: impl Future<Output = T>) -> T {
         let renew = async {
             loop {
-                sleep(RENEW_EVERY).await;
+                sleep(RENEW_INTERVAL).await;
                 let relays = members.iter().filter(|row| self.is_relay(row.node));
-                // A member that is restarting does not answer, and begins a new lease when it is back.
+                // A restarting member does not respond, and starts a new lease when it is back.
                 join_all(relays.map(|row| self.ask(row.node, SettingsStep::Renew))).await;
             }
         };

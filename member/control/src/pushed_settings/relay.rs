@@ -1,4 +1,4 @@
-//! Fetches revisions from members whose digest differs, has the store apply them, and reports the result.
+//! Fetches revisions from members whose digest differs, applies them to the store, and reports the result.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,30 +17,30 @@ use crate::cluster::{local_member::LocalMember, state::ClusterState};
 /// Interval at which the members' digests are compared. That needs neither disk nor network.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Interval at which the files are checked when nothing else changes: a lease may expire, or a person edit them.
-const RECONCILE_EVERY: Duration = Duration::from_secs(5);
+/// Interval at which the files are checked when nothing else changes: a lease may expire, or a user may edit them.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Most fetches at once. Each response may have 2 MiB.
+/// Maximum number of concurrent fetches. Each response can be 2 MiB.
 const FETCHES_MAX: usize = 4;
 
 /// How long fetching from a member may fail before that is a problem.
 const FETCH_GRACE: Duration = Duration::from_secs(30);
 
-/// Time for the other members to hear that this one wants to restart, before it looks whose turn it is.
-const ANNOUNCE_FOR: Duration = Duration::from_secs(2);
+/// Time for gossip to spread this member's intent to restart, before it checks whether its turn has come.
+const ANNOUNCE_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a member that has left is expected back from its restart.
-const RESTART_WITHIN: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest wait for a turn, twice a trial: no member can keep another from its settings.
-const TURN_WITHIN: Duration = Duration::from_secs(600);
+/// Maximum wait for a turn to restart, twice the trial timeout, so that no member can block another's settings.
+const TURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Number of addresses that are stored for the next start.
 const PEERS_STORED: usize = 4;
 
-/// The parts of a member that the relay needs.
+/// The task that relays settings revisions between members.
 pub struct Relay {
     pub settings: SettingsRpc,
     pub local: Arc<LocalMember>,
@@ -52,9 +52,9 @@ pub struct Relay {
 /// The progress of fetching.
 #[derive(Default)]
 struct Fetches {
-    /// The trust list, the own digest and the other members' digests when this round began.
+    /// The trust list, the local digest and the peers' digests when this round began.
     round: (TrustStamp, u32, BTreeMap<NodeId, u32>),
-    /// One member to ask for each digest that is still to be fetched.
+    /// One member to query for each digest that is still to be fetched.
     due: BTreeMap<u32, NodeId>,
     /// Start of the present series of failures.
     failing_since: Option<Instant>,
@@ -75,7 +75,8 @@ impl Relay {
             let now = Instant::now();
             let seen = self.observe(&view, &fetches, waiting_since.map(|since| now - since), now);
             // A member that is leaving begins no change.
-            if !self.local.state().draining && (is_woken || seen != last.0 || last.1 + RECONCILE_EVERY <= now)
+            if !self.local.state().draining
+                && (is_woken || seen != last.0 || last.1 + RECONCILE_INTERVAL <= now)
             {
                 last = (seen.clone(), now);
                 let is_stuck = fetches.failing_since.is_some_and(|since| since + FETCH_GRACE <= now);
@@ -92,7 +93,8 @@ impl Relay {
         }
     }
 
-    /// Fetches each digest that differs from the own one, and returns whether the store has news.
+    /// Fetches the revisions of each digest that differs from the local one. Returns whether the store may have
+    /// changed.
     async fn fetch_due(&self, view: &ClusterView, fetches: &mut Fetches) -> bool {
         let own = self.local.state();
         let own_digest = own.settings.unwrap_or_default().digest;
@@ -126,8 +128,8 @@ impl Relay {
                 fetches.due.insert(digest, next.unwrap_or(member.node));
             }
         }
-        let has_news = is_new_round || !received.is_empty();
-        if has_news {
+        let has_updates = is_new_round || !received.is_empty();
+        if has_updates {
             let stored = self.settings.with_store(move |store| {
                 if is_new_round {
                     store.forget_unverified();
@@ -142,7 +144,7 @@ impl Relay {
         }
         fetches.failing_since =
             (!fetches.due.is_empty()).then(|| fetches.failing_since.unwrap_or_else(Instant::now));
-        has_news
+        has_updates
     }
 
     fn observe(
@@ -171,7 +173,7 @@ impl Relay {
         let recent = view
             .members
             .values()
-            .filter(|member| member.standing.is_present() || now < member.seen + RESTART_WITHIN);
+            .filter(|member| member.standing.is_present() || now < member.seen + RESTART_TIMEOUT);
         let states = recent.filter_map(|member| Some((member.node, settings_of(member)?)));
         Observation {
             is_synced: has_source && fetches.due.is_empty() && self.cluster_state.is_complete(),
@@ -193,13 +195,13 @@ impl Relay {
         };
         found.extend(unfetched.map(|member| diagnostics::unfetched(&member.name)));
         let changed = self.local.change(|state| state.settings = settings);
-        if let Some(state) = self.local.set_diagnostics(diagnostics::ABOUT, found).or(changed) {
+        if let Some(state) = self.local.set_diagnostics(diagnostics::SUBJECT, found).or(changed) {
             self.discovery.own(state);
         }
     }
 }
 
-/// Asks one member for its revisions, which are not verified yet. `None` if it does not answer.
+/// Fetches one member's revisions, without verifying them. Returns `None` if the member does not respond.
 pub async fn fetch(mesh: &Mesh, from: Destination) -> Option<Vec<SettingsRevision>> {
     let call = mesh.call(from, Outbound::new(method::MEMBER_SETTINGS, SettingsParams::LIST));
     match timeout(FETCH_TIMEOUT, call).await.ok()? {
@@ -210,7 +212,7 @@ pub async fn fetch(mesh: &Mesh, from: Destination) -> Option<Vec<SettingsRevisio
     }
 }
 
-/// Whether a member that has waited so long may restart. Members take turns by id, so that the others keep serving.
+/// Whether `own` may restart after it has `waited`. Members take turns by id, so that the others keep serving.
 fn has_turn(
     own: NodeId,
     waited: Duration,
@@ -218,7 +220,7 @@ fn has_turn(
 ) -> bool {
     let goes_first =
         |(node, state): (NodeId, SettingsState)| node != own && state.changing || node < own && state.waiting;
-    TURN_WITHIN <= waited || ANNOUNCE_FOR <= waited && !members.any(goes_first)
+    TURN_TIMEOUT <= waited || ANNOUNCE_DELAY <= waited && !members.any(goes_first)
 }
 
 fn others(view: &ClusterView) -> impl Iterator<Item = &Member> {
@@ -239,8 +241,8 @@ mod tests {
         let waiting = SettingsState { waiting: true, ..SettingsState::default() };
         let changing = SettingsState { changing: true, ..SettingsState::default() };
         let beside = |number, state, waited| has_turn(node(2), waited, [(node(number), state)].into_iter());
-        assert!(beside(3, waiting, ANNOUNCE_FOR) && !beside(3, waiting, Duration::ZERO));
-        assert!(!beside(1, waiting, ANNOUNCE_FOR) && !beside(3, changing, ANNOUNCE_FOR));
-        assert!(beside(1, changing, TURN_WITHIN));
+        assert!(beside(3, waiting, ANNOUNCE_DELAY) && !beside(3, waiting, Duration::ZERO));
+        assert!(!beside(1, waiting, ANNOUNCE_DELAY) && !beside(3, changing, ANNOUNCE_DELAY));
+        assert!(beside(1, changing, TURN_TIMEOUT));
     }
 }

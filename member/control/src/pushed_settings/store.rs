@@ -1,7 +1,7 @@
 //! The pushed settings and their revisions on disk, and every change to them. Blocks on files, and reads no clock.
 //!
 //! A change is recorded as pending before `settings.toml` is touched. After a crash or a trial, the text of that file
-//! therefore says whether the change was kept.
+//! therefore shows whether the change was kept.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration};
 
@@ -29,10 +29,10 @@ use super::{
 };
 use crate::{authority::ca_key, data_dir::state_directory};
 
-/// The record, below the data directory.
+/// Relative to the data directory.
 const RECORD_FILE: &str = "settings.revisions.json";
 
-/// Longest record, in bytes: JSON takes up to six for one byte of a log.
+/// Allows for JSON escaping, which takes up to six bytes per byte of the log.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 
 /// How long a push keeps other pushes out after its last call. The command renews it every five seconds.
@@ -49,12 +49,12 @@ const IN_PROGRESS: &str =
 #[serde(default)]
 struct Record {
     log: RevisionLog,
-    /// The revisions that have left the log, in that order.
+    /// The revisions that were dropped from the log, in order of removal.
     superseded: Vec<SettingsRevision>,
     pending: Option<Pending>,
     /// Set from joining until the revisions of the cluster have arrived.
     joining: bool,
-    /// Members to ask at the next start.
+    /// Members to query at the next start.
     peers: Vec<SocketAddr>,
 }
 
@@ -75,7 +75,7 @@ struct Pending {
     cause: Cause,
     /// The text of `settings.toml` with the change.
     text: String,
-    /// Whether the member was restarted for it. Only then does its loss count as a rollback.
+    /// Whether the member restarted for the change. Only then does discarding it count as a rollback.
     restarted: bool,
 }
 
@@ -88,7 +88,7 @@ enum Cause {
     Relay { revisions: Vec<RevisionId>, served_models: bool },
 }
 
-/// Signals that the running member owes to changed files.
+/// The reload or restart that changed files require.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Effects {
     pub reloads: bool,
@@ -100,7 +100,7 @@ pub struct Effects {
 pub(super) struct Observation {
     /// Whether the revisions of all present members have been fetched, and there is such a member.
     pub is_synced: bool,
-    /// Whether it has loaded its models and is in contact with another member.
+    /// Whether this member has loaded its models and is in contact with a peer.
     pub(super) is_up: bool,
     pub(super) serves_models: bool,
     pub(super) may_restart: bool,
@@ -180,7 +180,7 @@ impl SettingsStore {
         }
     }
 
-    /// Ends the joining of a machine that has founded its own cluster after an attempt to join another.
+    /// Clears the joining flag of a machine that created its own cluster after trying to join another.
     pub fn set_founder(&mut self) {
         self.record.joining = false;
     }
@@ -263,7 +263,8 @@ impl SettingsStore {
             SettingsStep::Keep if is_applied => {}
             SettingsStep::Restart | SettingsStep::Keep => return Ok(Err(ROLLED_BACK)),
             SettingsStep::TakeBack => {
-                // Other members may have kept it. What failed on one member is not tried on those that had not restarted.
+                // Other members may have kept it. What failed on one member is not tried on those that had not
+                // restarted.
                 if let Some(id) = id.filter(|_| !is_applied) {
                     self.record.log.set_rolled_back(id);
                 }
@@ -278,7 +279,7 @@ impl SettingsStore {
         Ok(Ok(result))
     }
 
-    /// Takes in revisions from another member: those with a valid signature.
+    /// Stores the validly signed revisions among those received from another member.
     pub fn receive(&mut self, revisions: Vec<SettingsRevision>) {
         let identity = self.credentials.identity();
         let trust = identity.trust();
@@ -304,12 +305,13 @@ impl SettingsStore {
         self.unverified.retain(|id, _| self.record.log.get(*id).is_none());
     }
 
-    /// Forgets the unverified revisions, before all members are asked again.
+    /// Clears the unverified revisions, before all members are queried again.
     pub(super) fn forget_unverified(&mut self) {
         self.unverified.clear();
     }
 
-    /// Ends the joining if the revisions have arrived, and has the gateway require keys while it may be missing that setting.
+    /// Clears the joining flag once the revisions have arrived. Makes the gateway require keys for as long as it may be
+    /// missing that setting.
     pub fn update_guard(&mut self, is_synced: bool) -> io::Result<()> {
         // Only a joining member heeds an unverified revision: otherwise any node could lock all clients out.
         if is_synced && !self.unverified.values().any(|(_, requires_keys)| *requires_keys) {
@@ -340,7 +342,7 @@ impl SettingsStore {
         }
         found.extend(self.diagnose(seen, now)?);
         match self.save() {
-            // Addresses alone are a hint: a full disk is no problem of the settings then.
+            // Peer addresses are only hints, so a failure to save them alone is not a settings problem.
             Err(_) if self.record.log == self.saved.log => Ok(found),
             saved => saved.map(|()| found),
         }
@@ -373,7 +375,7 @@ impl SettingsStore {
         if result.mistakes.is_empty() {
             let is_signed = revision.is_some();
             self.begin(revision.map(Cause::Push), &text)?;
-            // Nothing remembers it until it is kept.
+            // An unsigned push has no pending record, so it cannot be audited later, when it is kept.
             if !is_signed {
                 self.audit(&SettingsRevision::unsigned(
                     RevisionId { counter: 0, id: 0 },
@@ -385,7 +387,7 @@ impl SettingsStore {
         Ok(result)
     }
 
-    /// Confirms the trial of relayed settings, or rolls back a push that broke off.
+    /// Confirms the trial of relayed settings, or rolls back an interrupted push.
     fn end_pending(&mut self, seen: &Observation, now: Instant) -> io::Result<()> {
         let is_on_trial = self.pushed.is_on_trial();
         match self.record.pending.as_ref().map(|pending| &pending.cause) {
@@ -468,7 +470,8 @@ impl SettingsStore {
             .collect()
     }
 
-    /// On the CA host, signs revisions again under a new CA: members that join after the rotation do not trust the old one.
+    /// On the CA host, signs revisions again under a new CA: members that join after the rotation do not trust the old
+    /// one.
     fn renew_signatures(&mut self) {
         let identity = self.credentials.identity();
         let trust = identity.trust();
@@ -568,7 +571,7 @@ impl SettingsStore {
         self.save()
     }
 
-    /// Without the values, which may be secrets.
+    /// Writes a revision's keys to the audit log, without their values, which may be secrets.
     fn audit(&self, revision: &SettingsRevision) {
         let keys = Vec::from_iter(entries(&revision.text).into_keys()).join(", ");
         let how = match self.credentials.identity().trust().verify_revision(revision) {

@@ -1,4 +1,4 @@
-//! Has run here what the plan says, and follows it.
+//! Starts and stops the local server and the forwarders according to the plan.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use super::{
-    forwarder::{Forwarder, Ways},
-    local_server::{About, LocalServer, Serving},
+    forwarder::{Connector, Forwarder},
+    local_server::{LocalServer, ServerInfo, Subject},
     plan::Plan,
     store::Store,
     supervisor::{NewServer, supervise},
@@ -25,19 +25,19 @@ use crate::{
     models::on_thread,
 };
 
-/// Below the data directory: what the servers of this member store.
+/// Holds the data of this member's servers. Relative to the data directory.
 const DIRECTORY: &str = "jobs/engine";
 
-/// The next attempt to open a port, where there was none.
-const AGAIN: Duration = Duration::from_secs(60);
+/// Retry interval after a loopback port could not be bound.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the engine needs of the member.
+/// The task that manages job replication on this member.
 pub struct ServerDriver {
     pub local: Arc<LocalMember>,
     pub cluster_state: Arc<ClusterState>,
     pub mesh: Mesh,
     pub settings: watch::Receiver<Arc<Config>>,
-    /// Whose jobs are copied, where there is one.
+    /// The gateway whose jobs are replicated, if any.
     pub gateway: Option<Arc<Services>>,
     pub here: Arc<LocalServer>,
 }
@@ -49,26 +49,26 @@ impl ServerDriver {
         let mut members = cluster_state.changed();
         let (plans, plan) = watch::channel(Arc::default());
         let store = Store::new(settings.borrow().data_dir().join(DIRECTORY));
-        let ways = Ways { mesh, plan, here: Arc::clone(&here) };
-        let mut running = Running::new(ways, store);
+        let connector = Connector { mesh, plan, here: Arc::clone(&here) };
+        let mut running = DriverState::new(connector, store);
         loop {
             let jobs = settings.borrow_and_update().jobs.clone();
             members.borrow_and_update();
             let own = local.state();
             let plan = Plan::new(&jobs.engine, (own.node, &own.name), cluster_state.roster().rows());
-            here.set_problem(About::Members, plan.problem.clone());
+            here.set_problem(Subject::Members, plan.problem.clone());
             plans.send_if_modified(|before| {
                 let is_new = **before != plan;
                 if is_new {
                     *before = Arc::new(plan.clone());
-                    here.forget_places();
+                    here.clear_unreachable();
                 }
                 is_new
             });
-            let followed = running.follow(&plan, &jobs, gateway.as_deref()).await;
-            if let Err(error) = &followed {
+            let applied = running.apply(&plan, &jobs, gateway.as_deref()).await;
+            if let Err(error) = &applied {
                 let problem = format!("no port on loopback for the job replication servers: {error}");
-                here.set_problem(About::Members, Some(problem));
+                here.set_problem(Subject::Members, Some(problem));
             }
             let unused_until = running.store.delete_at();
             tokio::select! {
@@ -79,11 +79,11 @@ impl ServerDriver {
                 () = running.server_changed() => {}
                 () = until(unused_until) => running.delete_old_copies().await,
                 () = here.closing() => {
-                    running.end_server().await;
+                    running.stop_server().await;
                     here.set_closed();
                     return std::future::pending().await;
                 }
-                () = sleep(AGAIN), if followed.is_err() => {}
+                () = sleep(RETRY_INTERVAL), if applied.is_err() => {}
             }
         }
     }
@@ -96,38 +96,38 @@ async fn until(time: Option<Instant>) {
     }
 }
 
-/// What was opened and started.
-struct Running {
-    ways: Ways,
+/// The running server and forwarders.
+struct DriverState {
+    connector: Connector,
     store: Store,
-    /// One for each server, for the gateway. They stay open when there are fewer servers: a gateway may go on dialling them
-    /// with the secret, which another program on the same port would get.
+    /// The gateway's forwarders, one per server. Surplus ones stay open: the gateway may keep dialling them, and would
+    /// send the secret to any program that took over the port.
     clients: Vec<Forwarder>,
-    /// Where the gateway was told to copy jobs.
-    copied_to: Option<NatsConfig>,
+    /// The replication target that was last passed to the gateway.
+    target: Option<NatsConfig>,
     server: Option<Server>,
-    /// Servers, also those that are ending.
+    /// The server tasks, including those that are stopping.
     tasks: JoinSet<()>,
 }
 
 /// The server of this member.
 struct Server {
     wanted: WantedServer,
-    /// It ends once nobody holds this.
+    /// Dropping this receiver stops the server.
     state: watch::Receiver<Result<ServerPorts, String>>,
 }
 
-/// With another one of these, it is another server.
+/// The parameters of the local server. Any change restarts it.
 #[derive(Clone, PartialEq, Eq)]
 struct WantedServer {
     number: u8,
-    /// The numbers of the other ones.
+    /// The numbers of the other servers.
     others: Vec<u8>,
     secret: ReplicationSecret,
 }
 
 impl WantedServer {
-    /// `None`: the settings name other members.
+    /// Returns `None` if this member is not configured to run a server.
     fn new(plan: &Plan, jobs: &JobsConfig) -> Option<Self> {
         let number = plan.own()?;
         let others = plan.numbers().filter(|other| *other != number).collect();
@@ -135,17 +135,17 @@ impl WantedServer {
     }
 }
 
-impl Running {
-    fn new(ways: Ways, store: Store) -> Self {
-        Self { ways, store, clients: Vec::new(), copied_to: None, server: None, tasks: JoinSet::new() }
+impl DriverState {
+    fn new(connector: Connector, store: Store) -> Self {
+        Self { connector, store, clients: Vec::new(), target: None, server: None, tasks: JoinSet::new() }
     }
 
-    /// Does what the plan says; what is as it says stays as it is.
-    async fn follow(&mut self, plan: &Plan, jobs: &JobsConfig, gateway: Option<&Services>) -> io::Result<()> {
+    /// Applies the plan, leaving alone whatever already matches it.
+    async fn apply(&mut self, plan: &Plan, jobs: &JobsConfig, gateway: Option<&Services>) -> io::Result<()> {
         while self.tasks.try_join_next().is_some() {}
-        // Whoever was replaced needs its copies no more.
+        // A member that was replaced no longer needs its replicas.
         let secret = jobs.engine_secret.as_ref().filter(|_| plan.is_named);
-        self.store.note(secret, Instant::now());
+        self.store.set_secret(secret, Instant::now());
         let wanted = WantedServer::new(plan, jobs);
         if self.server.as_ref().map(|server| &server.wanted) != wanted.as_ref() {
             self.server = None;
@@ -153,19 +153,19 @@ impl Running {
                 self.server = Some(self.start(wanted).await?);
             }
         }
-        self.tell_server(plan);
-        if let Some(kept) = gateway.and_then(Services::jobs) {
+        self.publish_server_state(plan);
+        if let Some(runner) = gateway.and_then(Services::jobs) {
             for server in plan.numbers().skip(self.clients.len()) {
                 let wanted = EngineConnectParams { server, port: EnginePort::Clients };
-                self.clients.push(Forwarder::open(&self.ways, wanted).await?);
+                self.clients.push(Forwarder::open(&self.connector, wanted).await?);
             }
-            let open = self.clients.iter().take(plan.places.len());
+            let open = self.clients.iter().take(plan.locations.len());
             let ports: Vec<_> = open.map(|forwarder| forwarder.port).collect();
             let servers = jobs.copied_through(&ports);
-            if let Some(servers) = servers.clone().filter(|_| servers != self.copied_to) {
-                kept.copy_to(servers);
+            if let Some(servers) = servers.clone().filter(|_| servers != self.target) {
+                runner.copy_to(servers);
             }
-            self.copied_to = servers;
+            self.target = servers;
         }
         Ok(())
     }
@@ -174,41 +174,42 @@ impl Running {
         let mut routes = Vec::new();
         for server in wanted.others.iter().copied() {
             let wanted = EngineConnectParams { server, port: EnginePort::Routes };
-            routes.push(Forwarder::open(&self.ways, wanted).await?);
+            routes.push(Forwarder::open(&self.connector, wanted).await?);
         }
-        // An empty text: it is starting, which is nothing to tell.
-        let (tell, state) = watch::channel(Err(String::new()));
+        // An empty error means that the server is starting, which is not reported.
+        let (sender, state) = watch::channel(Err(String::new()));
         let server = NewServer {
-            directory: self.store.of_server(wanted.number, wanted.others.is_empty(), &wanted.secret),
+            directory: self.store.server_directory(wanted.number, wanted.others.is_empty(), &wanted.secret),
             number: wanted.number.into(),
             routes: routes.iter().map(|forwarder| forwarder.port).collect(),
             secret: wanted.secret.as_str().to_owned(),
         };
         self.tasks.spawn(async move {
-            supervise(server, tell).await;
-            // Until its end it tells the others who leads after it, and dials these ports with the secret.
+            supervise(server, sender).await;
+            // Keep the ports until the server exits: it dials them with the secret, and hands over leadership through
+            // them.
             drop(routes);
         });
         Ok(Server { wanted, state })
     }
 
-    /// Tells the other members' calls, and people, how the server here is.
-    fn tell_server(&mut self, plan: &Plan) {
-        let here = &self.ways.here;
+    /// Publishes the local server's state, for incoming calls and for problem reports.
+    fn publish_server_state(&mut self, plan: &Plan) {
+        let here = &self.connector.here;
         let Some(server) = &mut self.server else {
             here.set(None);
-            return here.set_problem(About::Server, None);
+            return here.set_problem(Subject::Server, None);
         };
         let state = server.state.borrow_and_update().clone();
         let ports = state.as_ref().ok().copied();
-        here.set(Some(Serving { number: server.wanted.number, ports, others: plan.others() }));
+        here.set(Some(ServerInfo { number: server.wanted.number, ports, others: plan.others() }));
         let problem = state.err().filter(|reason| !reason.is_empty());
         let problem = problem.map(|reason| format!("{JOB_SERVER_DOWN}: {reason}"));
-        here.set_problem(About::Server, problem);
+        here.set_problem(Subject::Server, problem);
     }
 
-    /// Has the server here end, and waits for it.
-    async fn end_server(&mut self) {
+    /// Stops the local server, and waits for it to exit.
+    async fn stop_server(&mut self) {
         self.server = None;
         while self.tasks.join_next().await.is_some() {}
     }
@@ -225,7 +226,7 @@ impl Running {
         }
     }
 
-    /// Waits until there is something new to tell of the server here.
+    /// Waits for the local server's state to change.
     async fn server_changed(&mut self) {
         if let Some(server) = &mut self.server
             && server.state.changed().await.is_ok()

@@ -1,4 +1,4 @@
-//! A port on loopback that leads to one of the servers, wherever it is.
+//! A loopback port that forwards to a local or remote job replication server.
 
 use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -12,56 +12,56 @@ use tokio::{
 };
 
 use super::{
-    local_server::{About, LocalServer},
-    plan::{Place, Plan},
+    local_server::{LocalServer, Subject},
+    plan::{Location, Plan},
     relay::LocalSocket,
 };
 
-/// Connections at once through one port: a gateway has one, and a server a few with each other one. Others of this machine
-/// have to wait.
+/// Maximum number of concurrent connections per port. A gateway needs one, and a server a few per peer. Further local
+/// connections wait.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Longest wait for a server on another member.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout for connecting to a server on another member.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After a failure to accept: there are too many open files, which takes a while.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(200);
+/// Delay after a failed accept. The usual cause is too many open files, which takes a while to clear.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
-/// What all ports have in common.
+/// Connects accepted sockets to servers. Shared by all forwarders.
 #[derive(Clone)]
-pub(crate) struct Ways {
+pub(crate) struct Connector {
     pub mesh: Mesh,
-    /// Where the servers are now.
+    /// The current locations of the servers.
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub here: Arc<LocalServer>,
 }
 
-/// An open port. Dropped, it closes with all its connections.
+/// A listening port. Dropping it closes the port and all its connections.
 pub(crate) struct Forwarder {
     pub(crate) port: u16,
     _running: JoinSet<()>,
 }
 
 impl Forwarder {
-    /// Opens a port of the system's choice.
-    pub(super) async fn open(ways: &Ways, wanted: EngineConnectParams) -> io::Result<Self> {
+    /// Listens on an ephemeral port.
+    pub(super) async fn open(connector: &Connector, wanted: EngineConnectParams) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
         let mut running = JoinSet::new();
-        running.spawn(accept(listener, ways.clone(), wanted));
+        running.spawn(accept(listener, connector.clone(), wanted));
         Ok(Self { port, _running: running })
     }
 }
 
-async fn accept(listener: TcpListener, ways: Ways, wanted: EngineConnectParams) {
+async fn accept(listener: TcpListener, connector: Connector, wanted: EngineConnectParams) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((socket, _)) => drop(connections.spawn(ways.clone().lead(socket, wanted))),
+                Ok((socket, _)) => drop(connections.spawn(connector.clone().forward(socket, wanted))),
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a job replication connection");
-                    sleep(ACCEPT_AGAIN).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             },
             Some(_) = connections.join_next() => {}
@@ -69,32 +69,36 @@ async fn accept(listener: TcpListener, ways: Ways, wanted: EngineConnectParams) 
     }
 }
 
-impl Ways {
-    /// Connects a program with the server that it wants. It sees a reset where that cannot be reached, and tries another one.
-    async fn lead(self, socket: TcpStream, wanted: EngineConnectParams) {
+impl Connector {
+    /// Forwards a connection to the `wanted` server. If that is unreachable, the client sees a reset and tries another.
+    async fn forward(self, socket: TcpStream, wanted: EngineConnectParams) {
         let socket = LocalSocket::new(socket);
-        let place = self.plan.borrow().place(wanted.server);
-        match place {
-            Place::Here => match self.here.connect(wanted).await {
+        let location = self.plan.borrow().location(wanted.server);
+        match location {
+            Location::Local => match self.here.connect(wanted).await {
                 Ok((server, _permit)) => {
                     self.here.set_reached(wanted);
-                    socket.relay_here(server).await;
+                    socket.relay_local(server).await;
                 }
                 Err(fault) => tracing::debug!(%fault, "cannot reach a job replication server"),
             },
-            Place::There(to) => {
+            Location::Remote(to) => {
                 let call = Outbound::new(method::JOBS_ENGINE_CONNECT, wanted);
-                let opened = timeout(CONNECT_WITHIN, self.mesh.tunnel(to, call)).await;
-                if let Some(tunnel) = opened.ok().and_then(|opened| self.opened(wanted, opened)) {
+                let opened = timeout(CONNECT_TIMEOUT, self.mesh.tunnel(to, call)).await;
+                if let Some(tunnel) = opened.ok().and_then(|opened| self.record_result(wanted, opened)) {
                     socket.relay(tunnel).await;
                 }
             }
-            Place::Unknown => tracing::debug!(server = wanted.server, "no member runs this server yet"),
+            Location::Unknown => tracing::debug!(server = wanted.server, "no member runs this server yet"),
         }
     }
 
-    /// Notes what only a person can change.
-    fn opened(&self, wanted: EngineConnectParams, opened: Result<Tunnel, CallFailure>) -> Option<Tunnel> {
+    /// Records the result of opening a tunnel. Only failures that need an operator become problems.
+    fn record_result(
+        &self,
+        wanted: EngineConnectParams,
+        opened: Result<Tunnel, CallFailure>,
+    ) -> Option<Tunnel> {
         let EngineConnectParams { server, port } = wanted;
         let problem = match &opened {
             Ok(_) => {
@@ -114,7 +118,7 @@ impl Ways {
                 None
             }
         };
-        self.here.set_problem(About::way(wanted), problem);
+        self.here.set_problem(Subject::connection(wanted), problem);
         opened.ok()
     }
 }

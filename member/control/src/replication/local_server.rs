@@ -1,4 +1,4 @@
-//! The server on this member, as the other members reach it.
+//! Exposes the local job replication server to other members.
 
 use std::{
     collections::BTreeMap,
@@ -18,62 +18,61 @@ use tokio_util::sync::CancellationToken;
 
 use super::relay::LocalSocket;
 
-/// Connections from other members at once: each of 256 members has one or two, and each server a few with every other.
+/// Maximum number of concurrent connections: one or two for each of 256 members, and a few per peer server.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// How long a server has to be out of reach before people are told: new settings reach one member after the other, and a
-/// member that has just started knows nobody yet.
-pub(super) const UNREACHABLE_FOR: Duration = Duration::from_secs(10);
+/// How long a server must be unreachable before that is reported. New settings reach members one by one, and a member
+/// that has just started knows no peers yet.
+pub(super) const UNREACHABLE_GRACE: Duration = Duration::from_secs(10);
 
-/// What runs here, and what is wrong with it.
+/// The state and problems of the local job replication server.
 #[derive(Debug)]
 pub struct LocalServer {
-    serving: ArcSwapOption<Serving>,
+    serving: ArcSwapOption<ServerInfo>,
     connections: Arc<Semaphore>,
-    /// By what they are about, so that one that is over leaves the others; with the time from which on people are told.
-    problems: Mutex<BTreeMap<About, (Instant, String)>>,
-    /// The server here is to end, as this member does.
+    /// The problems, each with the time from which it is reported. Keyed by subject, so that they clear independently.
+    problems: Mutex<BTreeMap<Subject, (Instant, String)>>,
+    /// Cancelled to stop the server when the member shuts down.
     closing: CancellationToken,
-    /// It has ended.
+    /// Cancelled once the server has exited.
     closed: CancellationToken,
 }
 
-/// The server that the settings give this member.
+/// The server that this member is configured to run.
 #[derive(Clone, Debug)]
-pub(crate) struct Serving {
+pub(crate) struct ServerInfo {
     pub number: u8,
-    /// `None`: it does not run now.
+    /// `None` while the server is not running.
     pub ports: Option<ServerPorts>,
-    /// The members that run the others.
+    /// The members that run the other servers.
     pub others: Vec<NodeId>,
 }
 
-/// What of the engine needs a person. The first counts.
+/// The subject of a replication problem. Only the first problem in this order is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum About {
-    /// The server here.
+pub(crate) enum Subject {
+    /// The local server.
     Server,
-    /// Who shall run one.
+    /// The assignment of servers to members.
     Members,
-    /// The server with this number, which cannot be reached from here by this port.
-    Place(u8, Port),
+    /// The connection to the server with this number, on this port.
+    Connection(u8, Port),
 }
 
-/// A port of a server: who may use one may be rejected at the other.
+/// A server's port. A member may be accepted on one port and rejected on the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Port {
     Clients,
     Routes,
 }
 
-impl About {
-    /// What is about a way from here to a server.
-    pub(super) const fn way(wanted: EngineConnectParams) -> Self {
+impl Subject {
+    pub(super) const fn connection(wanted: EngineConnectParams) -> Self {
         let port = match wanted.port {
             EnginePort::Clients => Port::Clients,
             EnginePort::Routes => Port::Routes,
         };
-        Self::Place(wanted.server, port)
+        Self::Connection(wanted.server, port)
     }
 }
 
@@ -90,78 +89,78 @@ impl Default for LocalServer {
 }
 
 impl LocalServer {
-    /// Notes what runs here from now on.
-    pub(super) fn set(&self, serving: Option<Serving>) {
+    pub(super) fn set(&self, serving: Option<ServerInfo>) {
         self.serving.store(serving.map(Arc::new));
     }
 
-    /// Notes what is wrong, or that it no longer is.
-    pub(super) fn set_problem(&self, about: About, problem: Option<String>) {
+    /// Sets or clears the problem for a subject.
+    pub(super) fn set_problem(&self, subject: Subject, problem: Option<String>) {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(problem) = problem else { return drop(problems.remove(&about)) };
-        let patience = match about {
-            About::Server | About::Members => Duration::ZERO,
-            About::Place(..) => UNREACHABLE_FOR,
+        let Some(problem) = problem else { return drop(problems.remove(&subject)) };
+        let grace = match subject {
+            Subject::Server | Subject::Members => Duration::ZERO,
+            Subject::Connection(..) => UNREACHABLE_GRACE,
         };
-        let told_from = problems.get(&about).map_or_else(|| Instant::now() + patience, |(from, _)| *from);
-        problems.insert(about, (told_from, problem));
+        let report_from = problems.get(&subject).map_or_else(|| Instant::now() + grace, |(from, _)| *from);
+        problems.insert(subject, (report_from, problem));
     }
 
-    /// Notes that a way to a server opened. A gateway needs only one of them.
+    /// Clears the problems that a successful connection resolves. A gateway needs to reach only one server.
     pub(super) fn set_reached(&self, wanted: EngineConnectParams) {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_for_clients = |about: &About| matches!(about, About::Place(_, Port::Clients));
-        problems.retain(|about, _| match wanted.port {
-            EnginePort::Clients => !is_for_clients(about),
-            EnginePort::Routes => *about != About::way(wanted),
+        let is_for_clients = |subject: &Subject| matches!(subject, Subject::Connection(_, Port::Clients));
+        problems.retain(|subject, _| match wanted.port {
+            EnginePort::Clients => !is_for_clients(subject),
+            EnginePort::Routes => *subject != Subject::connection(wanted),
         });
     }
 
-    /// Forgets which servers could not be reached: they may be elsewhere now.
-    pub(super) fn forget_places(&self) {
+    /// Clears all connection problems, because the servers may have moved.
+    pub(super) fn clear_unreachable(&self) {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
-        problems.retain(|about, _| !matches!(about, About::Place(..)));
+        problems.retain(|subject, _| !matches!(subject, Subject::Connection(..)));
     }
 
-    /// What a person has to look after.
+    /// Returns the most important problem that needs an operator.
     pub fn problem(&self, now: Instant) -> Option<String> {
         let problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
-        problems.values().find(|(told_from, _)| *told_from <= now).map(|(_, problem)| problem.clone())
+        problems.values().find(|(report_from, _)| *report_from <= now).map(|(_, problem)| problem.clone())
     }
 
-    /// Has the server here end, and waits for it. The other members still reach it meanwhile, and it them: it tells the
-    /// other servers who leads after it, which saves them an election.
+    /// Stops the local server, and waits for it to exit.
+    ///
+    /// Its tunnels stay open meanwhile, so that it can hand over leadership and save the others an election.
     pub async fn close(&self) {
         self.closing.cancel();
         self.closed.cancelled().await;
     }
 
-    /// Waits until the server here is to end.
+    /// Waits for a request to stop the local server.
     pub(super) async fn closing(&self) {
         self.closing.cancelled().await;
     }
 
-    /// Notes that it has ended, or that there was none.
+    /// Signals that the server has exited, or that none was running.
     pub(super) fn set_closed(&self) {
         self.closed.cancel();
     }
 
-    /// A connection with the server here, if it has this number.
+    /// Connects to the local server, if it has the wanted number.
     ///
     /// # Errors
-    /// It does not run, or is another one; the fault is for the member that asks.
+    /// The server is not running, or has another number. The fault is meant for the calling member.
     pub(super) async fn connect(
         &self,
         wanted: EngineConnectParams,
     ) -> Result<(LocalSocket, OwnedSemaphorePermit), Fault> {
         let EngineConnectParams { server, port } = wanted;
-        let off = |why: &str| {
+        let not_running = |why: &str| {
             let text = format!("this member does not run job replication server {server}: {why}");
             Fault::new(FaultCode::Unreachable, text).retry_after_ms(500)
         };
         let serving = self.serving.load_full().filter(|serving| serving.number == server);
-        let serving = serving.ok_or_else(other_settings)?;
-        let ports = serving.ports.ok_or_else(|| off("it has not started yet, or cannot"))?;
+        let serving = serving.ok_or_else(settings_mismatch)?;
+        let ports = serving.ports.ok_or_else(|| not_running("it has not started yet, or cannot"))?;
         let permit = Arc::clone(&self.connections).try_acquire_owned().map_err(|_| {
             let text =
                 format!("the job replication server has reached its limit of {CONNECTIONS_MAX} connections");
@@ -171,19 +170,19 @@ impl LocalServer {
             EnginePort::Clients => ports.clients,
             EnginePort::Routes => ports.routes,
         };
-        let socket = LocalSocket::connect(port).await.map_err(|error| off(&error.to_string()))?;
+        let socket = LocalSocket::connect(port).await.map_err(|error| not_running(&error.to_string()))?;
         Ok((socket, permit))
     }
 
-    /// A member that was off while it was replaced still runs a server of the same number, with what that knew then. It
-    /// must not mix with the others.
+    /// Rejects route connections from members outside the plan. A member that was replaced while it was off still runs
+    /// a server with the same number and stale data, which must not join the others.
     fn admit(&self, caller: NodeId, wanted: EngineConnectParams) -> Result<(), Fault> {
         let serving = self.serving.load();
-        let is_stranger = serving.as_ref().is_some_and(|serving| !serving.others.contains(&caller));
-        if wanted.port == EnginePort::Clients || !is_stranger {
+        let is_unknown = serving.as_ref().is_some_and(|serving| !serving.others.contains(&caller));
+        if wanted.port == EnginePort::Clients || !is_unknown {
             return Ok(());
         }
-        Err(other_settings())
+        Err(settings_mismatch())
     }
 
     /// Serves `jobs.engine.connect`.
@@ -198,7 +197,7 @@ impl LocalServer {
                 Err(fault) => Err(fault),
             };
             match connected {
-                // Who went away meanwhile wants nothing any more.
+                // If the tunnel fails, the caller has already disconnected.
                 Ok((socket, _permit)) => {
                     if let Ok(tunnel) = call.reply.tunnel().await {
                         socket.relay(tunnel).await;
@@ -210,8 +209,8 @@ impl LocalServer {
     }
 }
 
-/// For a member that expects another server here, or none, or no such member among the others.
-fn other_settings() -> Fault {
+/// Returns the fault for a caller whose `jobs.engine` setting disagrees with this member's.
+fn settings_mismatch() -> Fault {
     let text = "jobs.engine names other members there, or in another order: give all members the same settings, with \
                 `lineside jobs engine add`";
     Fault::new(FaultCode::PermissionDenied, text)

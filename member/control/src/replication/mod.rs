@@ -1,13 +1,13 @@
-//! The servers that keep copies of jobs, where members run them: who runs one, and the ways that lead to them.
+//! Job replication servers on members: their placement, and the tunnels to them.
 //!
 //! ```text
-//!  jobs.engine, member list ─► plan (pure) ─► driver ─┬► the server here, if the settings name this member
-//!                                                     ├► a forwarder for each other server, for the one here
-//!                                                     └► a forwarder for each server, for the gateway here
+//!  jobs.engine, member list ─► plan (pure) ─► driver ─┬► the local server, if the settings name this member
+//!                                                     ├► a forwarder for each other server, for the local one
+//!                                                     └► a forwarder for each server, for the local gateway
 //!  program ─► 127.0.0.1:port (forwarder) ═ tunnel, jobs.engine.connect ═► local_server ─► 127.0.0.1:port (nats-server)
 //! ```
 //!
-//! What goes through the tunnels is not known here. No port but those on loopback is opened.
+//! The tunnelled traffic is opaque to this module. Only loopback ports are opened.
 
 mod driver;
 mod forwarder;

@@ -1,40 +1,41 @@
-//! Decides which members keep replicas of jobs, and the part of this one. Pure.
+//! Decides which members run job replication servers. Pure.
 
 use std::cmp::Reverse;
 
 use lineside_mesh::Destination;
 use lineside_wire::{MemberRow, NodeId, Standing};
 
-/// What the settings and the member list come to.
+/// The placement of the servers, derived from the settings and the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The members that run the servers, in the order of their numbers.
     pub names: Vec<String>,
-    /// Where each of them is.
-    pub(crate) places: Vec<Place>,
+    /// The location of each server, in the same order.
+    pub(crate) locations: Vec<Location>,
     /// Whether the settings name this member, or another one with its name.
     pub(crate) is_named: bool,
-    /// What a person has to look after.
+    /// A problem that needs an operator.
     pub problem: Option<String>,
 }
 
-/// Where a server is.
+/// Where a server runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// On this member.
-    Here,
-    /// On that one.
-    There(Destination),
-    /// No member has the name, or nobody knows it yet.
+pub(crate) enum Location {
+    Local,
+    Remote(Destination),
+    /// No known member has the configured name.
     Unknown,
 }
 
 impl Plan {
-    /// `names` are those of the members that keep copies, in the order of their numbers; `own` is this member, with its name.
+    /// Locates the members in `names`, which are ordered by server number. `own` is this member's id and name.
     pub(super) fn new(names: &[String], own: (NodeId, &str), members: &[MemberRow]) -> Self {
-        let places: Vec<_> = names.iter().map(|name| place(name, own, members)).collect();
-        let is_second = names.iter().zip(&places).any(|(name, place)| name == own.1 && *place != Place::Here);
-        let problem = is_second.then(|| {
+        let locations: Vec<_> = names.iter().map(|name| location(name, own, members)).collect();
+        let is_duplicate = names
+            .iter()
+            .zip(&locations)
+            .any(|(name, location)| name == own.1 && *location != Location::Local);
+        let problem = is_duplicate.then(|| {
             format!(
                 "another member is called {0:?}, too, and keeps job replicas: give one of them another \
                  member.name",
@@ -42,16 +43,15 @@ impl Plan {
             )
         });
         let is_named = names.iter().any(|name| name == own.1);
-        Self { names: names.to_vec(), places, is_named, problem }
+        Self { names: names.to_vec(), locations, is_named, problem }
     }
 
-    /// Where the server with this number is.
-    pub(super) fn place(&self, number: u8) -> Place {
+    pub(super) fn location(&self, number: u8) -> Location {
         let at = usize::from(number).checked_sub(1);
-        at.and_then(|at| self.places.get(at)).copied().unwrap_or(Place::Unknown)
+        at.and_then(|at| self.locations.get(at)).copied().unwrap_or(Location::Unknown)
     }
 
-    /// Who runs the server with this number.
+    /// Returns the name of the member that runs server `number`.
     pub(super) fn name(&self, number: u8) -> &str {
         let at = usize::from(number).checked_sub(1);
         at.and_then(|at| self.names.get(at)).map_or("a member", String::as_str)
@@ -59,27 +59,27 @@ impl Plan {
 
     /// The number of the server that runs here.
     pub(super) fn own(&self) -> Option<u8> {
-        self.numbers().find(|number| self.place(*number) == Place::Here)
+        self.numbers().find(|number| self.location(*number) == Location::Local)
     }
 
-    /// The members that run the servers, this one left out.
+    /// Returns the other members that run servers.
     pub(super) fn others(&self) -> Vec<NodeId> {
-        let node = |place: &Place| match place {
-            Place::There(to) => Some(to.node),
-            Place::Here | Place::Unknown => None,
+        let node = |location: &Location| match location {
+            Location::Remote(to) => Some(to.node),
+            Location::Local | Location::Unknown => None,
         };
-        self.places.iter().filter_map(node).collect()
+        self.locations.iter().filter_map(node).collect()
     }
 
     /// The numbers of all servers.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u8> + use<> {
-        1..=u8::try_from(self.places.len()).unwrap_or(u8::MAX)
+        1..=u8::try_from(self.locations.len()).unwrap_or(u8::MAX)
     }
 }
 
-/// The member with a name. Of several, one that is there before one that is not: a machine that was replaced stays in the
-/// list for a day. Of several that are there, all choose the same.
-fn place(name: &str, (own, own_name): (NodeId, &str), members: &[MemberRow]) -> Place {
+/// Locates a member by name. A present member beats an absent one, since a replaced machine stays listed for a day.
+/// Ties go to the lowest id, so that all members agree.
+fn location(name: &str, (own, own_name): (NodeId, &str), members: &[MemberRow]) -> Location {
     let others = members.iter().filter(|row| row.node != own && row.name == name).filter_map(|row| {
         let standing: Standing = row.state.parse().ok()?;
         (standing != Standing::Revoked).then_some((standing.is_present(), Reverse(row.node), row.address))
@@ -87,10 +87,10 @@ fn place(name: &str, (own, own_name): (NodeId, &str), members: &[MemberRow]) -> 
     let other = others.max_by_key(|(is_present, node, _)| (*is_present, *node));
     let is_own = name == own_name;
     match other {
-        Some((true, Reverse(node), _)) if is_own && own < node => Place::Here,
-        Some((false, ..)) | None if is_own => Place::Here,
-        Some((_, Reverse(node), address)) => Place::There(Destination { node, address }),
-        None => Place::Unknown,
+        Some((true, Reverse(node), _)) if is_own && own < node => Location::Local,
+        Some((false, ..)) | None if is_own => Location::Local,
+        Some((_, Reverse(node), address)) => Location::Remote(Destination { node, address }),
+        None => Location::Unknown,
     }
 }
 
@@ -110,8 +110,8 @@ mod tests {
         ([10, 0, 0, id], 7443).into()
     }
 
-    fn there(id: u8) -> Place {
-        Place::There(Destination { node: node(id), address: address(id) })
+    fn remote(id: u8) -> Location {
+        Location::Remote(Destination { node: node(id), address: address(id) })
     }
 
     fn plan(names: &[&str], (id, name): (u8, &str), members: &[MemberRow]) -> Plan {
@@ -124,33 +124,33 @@ mod tests {
         let members = [row(1, "press", Standing::Alive), row(2, "weld", Standing::Suspect)];
         let names = ["weld", "press", "paint"];
         let press = plan(&names, (1, "press"), &members);
-        assert_eq!(press.places, [there(2), Place::Here, Place::Unknown]);
+        assert_eq!(press.locations, [remote(2), Location::Local, Location::Unknown]);
         assert_eq!((press.own(), press.others(), press.problem.as_ref()), (Some(2), vec![node(2)], None));
-        assert_eq!((press.place(0), press.place(4)), (Place::Unknown, Place::Unknown));
+        assert_eq!((press.location(0), press.location(4)), (Location::Unknown, Location::Unknown));
         let office = plan(&names, (9, "office"), &members);
-        assert_eq!((office.own(), office.places), (None, vec![there(2), there(1), Place::Unknown]));
+        assert_eq!((office.own(), office.locations), (None, vec![remote(2), remote(1), Location::Unknown]));
         assert_eq!(plan(&[], (1, "press"), &members), Plan::default());
     }
 
     #[test]
     fn a_member_that_was_replaced_has_no_say_any_more() {
-        let burnt = row(1, "press", Standing::Down);
-        let members = [burnt.clone(), row(2, "press", Standing::Alive)];
+        let replaced = row(1, "press", Standing::Down);
+        let members = [replaced.clone(), row(2, "press", Standing::Alive)];
         assert_eq!(plan(&["press"], (2, "press"), &members).own(), Some(1));
-        assert_eq!(plan(&["press"], (9, "office"), &members).places, [there(2)]);
-        // Where nobody has taken its place, it may be there all the same.
-        assert_eq!(plan(&["press"], (9, "office"), &[burnt]).places, [there(1)]);
+        assert_eq!(plan(&["press"], (9, "office"), &members).locations, [remote(2)]);
+        // A down member that has no replacement may still be reachable.
+        assert_eq!(plan(&["press"], (9, "office"), &[replaced]).locations, [remote(1)]);
         let revoked = row(1, "press", Standing::Revoked);
-        assert_eq!(plan(&["press"], (9, "office"), &[revoked]).places, [Place::Unknown]);
+        assert_eq!(plan(&["press"], (9, "office"), &[revoked]).locations, [Location::Unknown]);
     }
 
     #[test]
     fn of_two_members_with_one_name_all_choose_the_same_and_the_other_says_so() {
         let members = [row(1, "press", Standing::Alive), row(2, "press", Standing::Alive)];
-        for (own, place) in [(1, Place::Here), (2, there(1))] {
+        for (own, location) in [(1, Location::Local), (2, remote(1))] {
             let plan = plan(&["press"], (own, "press"), &members);
-            assert_eq!((plan.problem.is_some(), &plan.places[..]), (own == 2, &[place][..]));
+            assert_eq!((plan.problem.is_some(), &plan.locations[..]), (own == 2, &[location][..]));
         }
-        assert_eq!(plan(&["press"], (9, "office"), &members).places, [there(1)]);
+        assert_eq!(plan(&["press"], (9, "office"), &members).locations, [remote(1)]);
     }
 }

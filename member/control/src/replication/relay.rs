@@ -1,4 +1,4 @@
-//! Two connections as one: what comes on either goes out on the other.
+//! Relays bytes between two connections, in both directions.
 
 use std::{io, net::Ipv4Addr};
 
@@ -8,12 +8,11 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Read before it is written, for each direction: what is held of a connection whose reader is slow, beside the windows of
-/// its transports.
+/// The buffer size per direction. Together with the transport windows, it bounds the memory held for a slow reader.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A connection with a program on this machine. Dropped before both its directions have ended, it is reset: half of what
-/// was meant would look like all of it.
+/// A connection to a local process. If it is dropped before both directions have finished, it is reset, so that a
+/// truncated stream does not look complete.
 #[derive(Debug)]
 pub(crate) struct LocalSocket {
     socket: TcpStream,
@@ -21,25 +20,24 @@ pub(crate) struct LocalSocket {
 }
 
 impl LocalSocket {
-    /// One that was accepted.
     pub(super) fn new(socket: TcpStream) -> Self {
-        // Without it, short messages wait for each other; nothing else is wrong then.
+        // A failure only delays short messages.
         drop(socket.set_nodelay(true));
         Self { socket, has_ended: false }
     }
 
-    /// Connects with a program that listens on loopback.
+    /// Connects to a loopback port.
     pub(super) async fn connect(port: u16) -> io::Result<Self> {
         Ok(Self::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?))
     }
 
-    /// Passes on bytes until both directions have ended, each by itself, or one of the connections breaks.
+    /// Relays bytes until both directions have finished independently, or either connection fails.
     pub(super) async fn relay(mut self, mut tunnel: Tunnel) {
         self.has_ended = relay(&mut self.socket, &mut tunnel).await;
     }
 
-    /// The same with another program on this machine.
-    pub(crate) async fn relay_here(mut self, mut other: Self) {
+    /// Like [`Self::relay`], between two local connections.
+    pub(crate) async fn relay_local(mut self, mut other: Self) {
         let has_ended = relay(&mut self.socket, &mut other.socket).await;
         self.has_ended = has_ended;
         other.has_ended = has_ended;
@@ -54,7 +52,7 @@ impl Drop for LocalSocket {
     }
 }
 
-/// Whether both directions came to their end.
+/// Copies in both directions. Returns whether both finished cleanly.
 async fn relay(socket: &mut TcpStream, other: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
     let relayed = copy_bidirectional_with_sizes(socket, other, BUFFER_BYTES, BUFFER_BYTES).await;
     relayed.inspect_err(|error| tracing::debug!(%error, "job replication connection lost")).is_ok()

@@ -16,13 +16,13 @@ use tokio::{
 };
 
 use super::{
-    forwarder::{Forwarder, Ways},
-    local_server::{LocalServer, Serving, UNREACHABLE_FOR},
-    plan::{Place, Plan},
-    supervisor::stores,
+    forwarder::{Connector, Forwarder},
+    local_server::{LocalServer, ServerInfo, UNREACHABLE_GRACE},
+    plan::{Location, Plan},
+    supervisor::has_storage,
 };
 
-/// A member that answers nothing else; of an earlier release where it has no server to speak of.
+/// A service with only `jobs.engine.connect`. Without a server, it simulates an earlier release.
 struct OneMethod(Option<Arc<LocalServer>>);
 
 impl Service for OneMethod {
@@ -58,30 +58,30 @@ impl Member {
         Self { mesh, at, here }
     }
 
-    /// Has a server here, which knows no others.
+    /// Registers a local server without peers.
     fn serve(&self, number: u8, ports: ServerPorts) {
-        self.here.set(Some(Serving { number, ports: Some(ports), others: Vec::new() }));
+        self.here.set(Some(ServerInfo { number, ports: Some(ports), others: Vec::new() }));
     }
 
-    /// What people are told if it stays as it is.
+    /// Returns the problem that would be reported after the grace period.
     fn problem(&self) -> Option<String> {
         assert_eq!(self.here.problem(Instant::now()), None, "it may be over in a moment");
-        self.here.problem(Instant::now() + UNREACHABLE_FOR)
+        self.here.problem(Instant::now() + UNREACHABLE_GRACE)
     }
 
-    /// A port here that leads to the first server, wherever that is.
-    async fn forwarder(&self, place: Place, port: EnginePort) -> (Forwarder, watch::Sender<Arc<Plan>>) {
-        let (plans, plan) = watch::channel(Arc::new(plan(place)));
-        let ways = Ways { mesh: self.mesh.clone(), plan, here: Arc::clone(&self.here) };
-        (Forwarder::open(&ways, EngineConnectParams { server: 1, port }).await.unwrap(), plans)
+    /// Opens a forwarder to server 1 at `location`.
+    async fn forwarder(&self, location: Location, port: EnginePort) -> (Forwarder, watch::Sender<Arc<Plan>>) {
+        let (plans, plan) = watch::channel(Arc::new(plan(location)));
+        let connector = Connector { mesh: self.mesh.clone(), plan, here: Arc::clone(&self.here) };
+        (Forwarder::open(&connector, EngineConnectParams { server: 1, port }).await.unwrap(), plans)
     }
 }
 
-fn plan(place: Place) -> Plan {
-    Plan { names: vec!["press".to_owned()], places: vec![place], is_named: true, problem: None }
+fn plan(location: Location) -> Plan {
+    Plan { names: vec!["press".to_owned()], locations: vec![location], is_named: true, problem: None }
 }
 
-/// A server that says "INFO" first, as NATS does, and sends back what it gets.
+/// Starts an echo server that first sends "INFO", as NATS does.
 async fn server(tasks: &mut JoinSet<()>) -> ServerPorts {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let clients = listener.local_addr().unwrap().port();
@@ -98,7 +98,7 @@ async fn server(tasks: &mut JoinSet<()>) -> ServerPorts {
 
 #[tokio::test]
 async fn a_server_says_whether_it_still_stores() {
-    for (greeting, told) in [
+    for (greeting, expected) in [
         ("INFO {\"version\":\"2.15.1\",\"jetstream\":true}\r\n", Some(true)),
         ("INFO {\"version\":\"2.15.1\"} \r\n", Some(false)),
         ("HTTP/1.1 400 Bad Request\r\n", None),
@@ -108,19 +108,19 @@ async fn a_server_says_whether_it_still_stores() {
         let port = listener.local_addr().unwrap().port();
         let greet =
             async { listener.accept().await.unwrap().0.write_all(greeting.as_bytes()).await.unwrap() };
-        let (stores, ()) = tokio::join!(stores(port), greet);
-        assert_eq!(stores.ok(), told, "{greeting}");
+        let (has_storage, ()) = tokio::join!(has_storage(port), greet);
+        assert_eq!(has_storage.ok(), expected, "{greeting}");
     }
 }
 
-/// What comes back of a word.
-async fn say(port: u16, word: &str) -> std::io::Result<String> {
+/// Sends `message`, and returns the whole response.
+async fn round_trip(port: u16, message: &str) -> std::io::Result<String> {
     let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    socket.write_all(word.as_bytes()).await?;
+    socket.write_all(message.as_bytes()).await?;
     socket.shutdown().await?;
-    let mut answer = String::new();
-    timeout(PATIENCE, socket.read_to_string(&mut answer)).await.expect("the end comes")?;
-    Ok(answer)
+    let mut response = String::new();
+    timeout(PATIENCE, socket.read_to_string(&mut response)).await.expect("the end comes")?;
+    Ok(response)
 }
 
 #[tokio::test]
@@ -129,19 +129,19 @@ async fn a_port_leads_to_the_server_wherever_it_is() {
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let [press, weld] = ["press", "weld"].map(|name| Member::start(&authority, home.path(), name, true));
     let mut tasks = JoinSet::new();
-    let (forwarder, plans) = weld.forwarder(Place::There(press.at), EnginePort::Clients).await;
-    assert!(say(forwarder.port, "too early").await.is_err(), "a reset, not an end");
+    let (forwarder, plans) = weld.forwarder(Location::Remote(press.at), EnginePort::Clients).await;
+    assert!(round_trip(forwarder.port, "too early").await.is_err(), "a reset, not an end");
     press.serve(2, server(&mut tasks).await);
-    assert!(say(forwarder.port, "another number").await.is_err());
+    assert!(round_trip(forwarder.port, "another number").await.is_err());
     assert!(weld.problem().is_some_and(|problem| problem.contains("in another order")));
     press.serve(1, server(&mut tasks).await);
-    assert_eq!(say(forwarder.port, "a job").await.unwrap(), "INFO a job");
-    // The settings name this member in the place of that one.
-    plans.send_replace(Arc::new(plan(Place::Here)));
-    assert!(say(forwarder.port, "not yet").await.is_err());
+    assert_eq!(round_trip(forwarder.port, "a job").await.unwrap(), "INFO a job");
+    // The settings move the server from press to weld.
+    plans.send_replace(Arc::new(plan(Location::Local)));
+    assert!(round_trip(forwarder.port, "not yet").await.is_err());
     weld.serve(1, server(&mut tasks).await);
     press.mesh.shutdown().await;
-    assert_eq!(say(forwarder.port, "a job").await.unwrap(), "INFO a job");
+    assert_eq!(round_trip(forwarder.port, "a job").await.unwrap(), "INFO a job");
     assert_eq!(weld.problem(), None);
 }
 
@@ -153,11 +153,11 @@ async fn the_server_of_a_member_that_was_replaced_does_not_reach_the_others() {
     let mut tasks = JoinSet::new();
     let ports = server(&mut tasks).await;
     press.serve(1, ports);
-    let (forwarder, _plans) = weld.forwarder(Place::There(press.at), EnginePort::Routes).await;
-    assert!(say(forwarder.port, "a vote").await.is_err());
+    let (forwarder, _plans) = weld.forwarder(Location::Remote(press.at), EnginePort::Routes).await;
+    assert!(round_trip(forwarder.port, "a vote").await.is_err());
     assert!(weld.problem().is_some_and(|problem| problem.contains("lineside jobs engine add")));
-    press.here.set(Some(Serving { number: 1, ports: Some(ports), others: vec![weld.at.node] }));
-    assert_eq!(say(forwarder.port, "a vote").await.unwrap(), "INFO a vote");
+    press.here.set(Some(ServerInfo { number: 1, ports: Some(ports), others: vec![weld.at.node] }));
+    assert_eq!(round_trip(forwarder.port, "a vote").await.unwrap(), "INFO a vote");
 }
 
 #[tokio::test]
@@ -166,14 +166,14 @@ async fn a_member_of_an_earlier_release_is_a_problem_until_it_is_upgraded() {
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let old = Member::start(&authority, home.path(), "press", false);
     let weld = Member::start(&authority, home.path(), "weld", true);
-    let (forwarder, plans) = weld.forwarder(Place::There(old.at), EnginePort::Clients).await;
-    assert!(say(forwarder.port, "a job").await.is_err());
+    let (forwarder, plans) = weld.forwarder(Location::Remote(old.at), EnginePort::Clients).await;
+    assert!(round_trip(forwarder.port, "a job").await.is_err());
     let problem = weld.problem().expect("a person has to know");
     assert!(problem.starts_with("press, ") && problem.contains("upgrade it"), "{problem}");
     let new = Member::start(&authority, home.path(), "upgraded", true);
     let mut tasks = JoinSet::new();
     new.serve(1, server(&mut tasks).await);
-    plans.send_replace(Arc::new(plan(Place::There(new.at))));
-    assert_eq!(say(forwarder.port, "a job").await.unwrap(), "INFO a job");
+    plans.send_replace(Arc::new(plan(Location::Remote(new.at))));
+    assert_eq!(round_trip(forwarder.port, "a job").await.unwrap(), "INFO a job");
     eventually("the problem ends", async || weld.problem().is_none()).await;
 }

@@ -1,4 +1,4 @@
-//! Stories of the CA worker: who is served, who waits, who is told to come again.
+//! Tests of the CA worker's queueing, backpressure and recovery.
 
 use futures_util::FutureExt as _;
 use lineside_wire::{Role, wall_clock};
@@ -9,8 +9,8 @@ use super::*;
 fn whatever_is_wrong_with_a_token_is_told_in_the_same_words() {
     let refusals =
         [JoinRefusal::Unknown, JoinRefusal::Expired, JoinRefusal::Used, JoinRefusal::OtherRole(Role::Node)];
-    let told: Vec<_> = refusals.iter().map(|refusal| join_fault(refusal).to_string()).collect();
-    assert!(told.iter().all(|text| *text == told[0]), "{told:?}");
+    let messages: Vec<_> = refusals.iter().map(|refusal| join_fault(refusal).to_string()).collect();
+    assert!(messages.iter().all(|text| *text == messages[0]), "{messages:?}");
     assert_eq!(join_fault(&JoinRefusal::Unknown).code, FaultCode::PermissionDenied);
 }
 
@@ -48,9 +48,9 @@ async fn nothing_is_signed_for_those_who_gave_up_waiting() {
     let cluster = authority(&worker).cluster();
     let request = lineside_certs::CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
-    let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
-    let gone = ask(1);
-    let waiting = ask(2);
+    let submit = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
+    let gone = submit(1);
+    let waiting = submit(2);
     drop(gone);
     while let Ok(job) = jobs.try_recv() {
         worker.work(job);
@@ -95,73 +95,73 @@ async fn a_disk_that_hangs_has_those_in_the_queue_wait_and_nobody_else() {
     let ca = ca.expect("a thread");
     let request = lineside_certs::CertificateRequest::new();
     let params = RenewParams { csr: request.csr().to_vec().into() };
-    let ask = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
-    let hangs = std::fs::File::open(directory.join("lock")).expect("it is there");
-    hangs.lock().expect("nobody has it");
+    let submit = |n| ca.renew(PeerIdentity { cluster, ..peer(n) }, params.clone());
+    let held_lock = std::fs::File::open(directory.join("lock")).expect("it is there");
+    held_lock.lock().expect("nobody has it");
 
-    // One is at work, or will be; so many wait behind it; all others hear at once that there is no room.
+    // One job may be running, `JOBS_MAX` are queued, and the rest are rejected immediately.
     let mut waiting = Vec::new();
-    for mut answer in (1..=50).map(ask) {
-        match (&mut answer).now_or_never() {
-            Some(told) => assert_eq!(told.expect_err("there is no room").code, FaultCode::Busy),
-            None => waiting.push(answer),
+    for mut response in (1..=50).map(submit) {
+        match (&mut response).now_or_never() {
+            Some(result) => assert_eq!(result.expect_err("there is no room").code, FaultCode::Busy),
+            None => waiting.push(response),
         }
     }
-    let places = JOBS_MAX..=JOBS_MAX + 1;
-    assert!(places.contains(&waiting.len()), "{} wait", waiting.len());
+    let capacity = JOBS_MAX..=JOBS_MAX + 1;
+    assert!(capacity.contains(&waiting.len()), "{} wait", waiting.len());
     let _at_once = ca.certificates();
-    assert_eq!(ask(1).await.expect_err("it waits already").code, FaultCode::Busy);
-    drop(hangs);
-    for answer in waiting {
-        answer.await.expect("the disk works again");
+    assert_eq!(submit(1).await.expect_err("it waits already").code, FaultCode::Busy);
+    drop(held_lock);
+    for response in waiting {
+        response.await.expect("the disk works again");
     }
-    ask(1).await.expect("it waits no more");
+    submit(1).await.expect("it waits no more");
 }
 
 #[test]
 fn what_another_holder_changed_is_taken_in_once_the_disk_has_room_again() {
     let home = tempfile::tempdir().expect("a directory");
     let [first, second] = ["first", "second"].map(|name| home.path().join(name));
-    let (_desk, mut worker, _jobs) = handle_and_worker(&first);
+    let (_ca, mut worker, _jobs) = handle_and_worker(&first);
     let copied = std::process::Command::new("cp").arg("-a").args([&first, &second]).status();
     assert!(copied.expect("cp can be run").success());
     let other = Authority::load(&second).expect("a copy is as good");
     let node = NodeId::from_bytes([7; 16]);
     let now = wall_clock();
     other.revoke(&lineside_certs::Revoke::Node(node), now).expect("the disk works");
-    let told = other.trust().expect("the disk works");
+    let list = other.trust().expect("the disk works");
 
-    // Nothing can be appended to a directory: as with a full disk, but also for root.
+    // Appending to a directory fails even for root, which simulates a full disk.
     let audit = first.join("audit.jsonl");
     let aside = first.join("aside");
     std::fs::rename(&audit, &aside).expect("writable");
     std::fs::create_dir(&audit).expect("writable");
-    worker.merge(Box::new(told.clone()));
-    assert!(worker.missed.is_some() && authority(&worker).trust().expect("readable") != told);
+    worker.merge(Box::new(list.clone()));
+    assert!(worker.pending_merge.is_some() && authority(&worker).trust().expect("readable") != list);
     std::fs::remove_dir(&audit).expect("it is empty");
     std::fs::rename(&aside, &audit).expect("writable");
-    worker.merge_missed();
-    assert!(worker.missed.is_some(), "not before its time");
-    worker.missed.as_mut().expect("it was missed").1 = Instant::now();
-    worker.merge_missed();
-    assert!(worker.missed.is_none());
-    assert_eq!(authority(&worker).trust().expect("readable"), told);
+    worker.retry_merge();
+    assert!(worker.pending_merge.is_some(), "not before its time");
+    worker.pending_merge.as_mut().expect("it was missed").1 = Instant::now();
+    worker.retry_merge();
+    assert!(worker.pending_merge.is_none());
+    assert_eq!(authority(&worker).trust().expect("readable"), list);
 }
 
 #[test]
 fn an_authority_that_cannot_be_read_is_a_problem_for_as_long() {
     let home = tempfile::tempdir().expect("a directory");
     let (ca, mut worker, _jobs) = handle_and_worker(home.path());
-    worker.look();
+    worker.poll();
     assert!(ca.is_open() && ca.problem().is_none());
     let registry = home.path().join("registry.json");
     let aside = home.path().join("aside");
     std::fs::rename(&registry, &aside).expect("writable");
-    worker.look();
+    worker.poll();
     assert!(ca.is_open(), "it serves on, for when it is back");
     assert!(ca.problem().is_some_and(|problem| problem.contains("registry.json")), "{:?}", ca.problem());
     std::fs::rename(&aside, &registry).expect("writable");
-    worker.look();
+    worker.poll();
     assert!(ca.is_open() && ca.problem().is_none());
 }
 
@@ -169,15 +169,15 @@ fn an_authority_that_cannot_be_read_is_a_problem_for_as_long() {
 async fn a_full_desk_says_busy_at_once_and_a_closed_one_says_so() {
     let home = tempfile::tempdir().expect("a directory");
     let (ca, worker, jobs) = handle_and_worker(&home.path().join("ca"));
-    let ask = |n| ca.renew(peer(n), RenewParams { csr: Vec::new().into() });
-    let waiting: Vec<_> = (1..).take(JOBS_MAX).map(ask).collect();
-    assert_eq!(ask(20).await.expect_err("the queue is full").code, FaultCode::Busy);
+    let submit = |n| ca.renew(peer(n), RenewParams { csr: Vec::new().into() });
+    let waiting: Vec<_> = (1..).take(JOBS_MAX).map(submit).collect();
+    assert_eq!(submit(20).await.expect_err("the queue is full").code, FaultCode::Busy);
     assert!(ca.is_open());
     drop((jobs, worker));
-    for answer in waiting {
-        assert_eq!(answer.await.expect_err("nobody works").code, FaultCode::Unreachable);
+    for response in waiting {
+        assert_eq!(response.await.expect_err("nobody works").code, FaultCode::Unreachable);
     }
-    assert_eq!(ask(21).await.expect_err("nobody works").code, FaultCode::Unreachable);
+    assert_eq!(submit(21).await.expect_err("nobody works").code, FaultCode::Unreachable);
     assert!(!ca.is_open());
 }
 

@@ -1,4 +1,4 @@
-//! HTTPS: keeps the gateway's certificate and the trust that client certificates are judged by up to date.
+//! Keeps the gateway's HTTPS certificate up to date, along with the trust list that verifies client certificates.
 //!
 //! ```text
 //!   gateway.tls = "files":    two files ── changed? ──────────────────────────────────┐
@@ -6,8 +6,8 @@
 //!   Credentials: another trust list ───────────────────────────────────────────────────┘    └► keys ─► Shared
 //! ```
 //!
-//! What to do when is decided in [`files`](super::files) and [`renewal_plan`](super::renewal_plan), both pure. Nothing here
-//! waits: a disk or a member that hangs holds up no other certificate, and no revocation.
+//! The decisions are made in [`files`](super::files) and [`renewal_plan`](super::renewal_plan), both pure. The manager
+//! never blocks, so a hung disk or peer delays neither another certificate nor a revocation.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -36,13 +36,13 @@ use crate::{
     cluster::{local_member::LocalMember, state::ClusterState},
 };
 
-/// How often the files, the own names and the time are looked at.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// How often the files, this member's names and the expiry are checked.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Members with the key that are asked in one attempt.
+/// Maximum number of CA hosts to try in one attempt.
 const HOLDERS_MAX: usize = 4;
 
-/// What the manager works with.
+/// The manager's dependencies.
 pub struct Parts {
     pub credentials: Credentials,
     pub shared: Arc<Shared>,
@@ -50,65 +50,65 @@ pub struct Parts {
     pub cluster_state: Arc<ClusterState>,
     pub mesh: Mesh,
     pub ca: Option<CaHandle>,
-    /// The settings in force; rings when they were read again.
+    /// The effective settings. Notifies on every reload.
     pub settings: watch::Receiver<Arc<Config>>,
 }
 
-/// The end of something that was begun.
+/// The result of a background job.
 enum JobResult {
-    Looked(FileStamps),
+    Polled(FileStamps),
     Read(Box<(FileStamps, ReadResult)>),
     Issued(Result<Box<WebCertificate>, String>),
     Stored(Result<(), FileWorkError>),
 }
 
-/// Keeps what the gateway shows, and whom it lets in.
+/// Maintains the gateway's certificate, and the credentials that it accepts.
 pub struct HttpsCertificateManager {
     parts: Parts,
     web: Option<HttpsCertificate>,
     directory: PathBuf,
     files: FileWorker,
     jobs: JoinSet<JobResult>,
-    /// A job for the certificate runs: one at a time.
+    /// Whether a certificate job is running. They run one at a time.
     busy: bool,
 }
 
 impl HttpsCertificateManager {
-    /// Puts the keys in force that are known now. `web` is `None` where there is no HTTPS.
+    /// Creates the manager, and installs the current API keys. `web` is `None` if HTTPS is off.
     pub fn new(parts: Parts, web: Option<HttpsCertificate>) -> Self {
         let directory = parts.settings.borrow().data_dir().join(DIRECTORY);
         let files = FileWorker::default();
         let mut manager = Self { parts, web, directory, files, jobs: JoinSet::new(), busy: false };
         manager.adopt_keys();
-        manager.judge();
+        manager.check_issuer();
         manager
     }
 
-    /// Runs until it is aborted, or something that it needs ends, which is named.
+    /// Runs until it is aborted. If a dependency stops, returns its name.
     pub async fn run(mut self) -> &'static str {
         let mut trust = self.parts.credentials.changes();
         loop {
-            self.begin();
+            self.start_due_job();
             tokio::select! {
                 changed = trust.changed() => {
                     if changed.is_err() {
                         return "the identity";
                     }
                     self.adopt_keys();
-                    self.judge();
-                    self.show();
+                    self.check_issuer();
+                    self.refresh_trust();
                 }
-                Ok(()) = self.parts.settings.changed() => self.read_again(),
-                Some(done) = self.jobs.join_next() => if self.take(done).is_err() {
+                Ok(()) = self.parts.settings.changed() => self.reload(),
+                Some(done) = self.jobs.join_next() => if self.finish_job(done).is_err() {
                     return "the manager of the HTTPS certificate";
                 },
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    /// Lets those in whose keys are good. A member that was revoked lets nobody in: it hears of no key that is taken
-    /// back, and of no model that changes.
+    /// Installs the trust list's API keys. A revoked member rejects all clients, because it no longer receives key
+    /// revocations or model updates.
     fn adopt_keys(&self) {
         let identity = self.parts.credentials.identity();
         self.parts.shared.auth.set_keys(identity.trust().keys().to_vec());
@@ -120,26 +120,26 @@ impl HttpsCertificateManager {
         }
     }
 
-    /// Whether the certificate is still one of the authority that signs now.
-    fn judge(&mut self) {
+    /// Records whether the certificate chains to the CA that currently signs.
+    fn check_issuer(&mut self) {
         if let Some(HttpsCertificate {
             source: Source::Cluster { plan, certificate: Some(certificate) },
             ..
         }) = &mut self.web
         {
-            plan.judged(certificate.is_of(self.parts.credentials.identity().trust()));
+            plan.set_issuer_current(certificate.is_of(self.parts.credentials.identity().trust()));
         }
     }
 
-    /// Begins what is to be done for the certificate now.
-    fn begin(&mut self) {
+    /// Starts a file poll or a renewal, if one is due.
+    fn start_due_job(&mut self) {
         if self.busy {
             return;
         }
         let Some(web) = &mut self.web else { return };
         match &mut web.source {
             Source::Files(watched) => {
-                if watched.ends(self.parts.credentials.clock().now()) {
+                if watched.take_expiry_warning(self.parts.credentials.clock().now()) {
                     tracing::error!(
                         left_s = web.tls.left(self.parts.credentials.clock().now()).as_secs(),
                         certificate = %watched.pair().certificate.display(),
@@ -152,15 +152,15 @@ impl HttpsCertificateManager {
                 let pair = watched.pair().clone();
                 let files = self.files.clone();
                 self.jobs.spawn(async move {
-                    JobResult::Looked(files.run(move || Ok(pair.look())).await.unwrap_or_default())
+                    JobResult::Polled(files.run(move || Ok(pair.stat())).await.unwrap_or_default())
                 });
                 self.busy = true;
             }
-            Source::Cluster { .. } => self.begin_asking(),
+            Source::Cluster { .. } => self.start_renewal(),
         }
     }
 
-    fn begin_asking(&mut self) {
+    fn start_renewal(&mut self) {
         let Some(HttpsCertificate { source: Source::Cluster { plan, .. }, .. }) = &mut self.web else {
             return;
         };
@@ -173,38 +173,38 @@ impl HttpsCertificateManager {
         let ca = self.parts.ca.clone().filter(CaHandle::is_open);
         let mut holders = holders(self.parts.cluster_state.roster().rows(), identity.node());
         if ca.is_none() && holders.is_empty() {
-            return tell_failure(plan, "no CA host is available", at);
+            return log_failure(plan, "no CA host is available", at);
         }
         holders.shuffle(&mut rand::rng());
         holders.truncate(HOLDERS_MAX);
-        plan.asked(names.clone());
+        plan.set_requested(names.clone());
         let mesh = self.parts.mesh.clone();
         self.jobs.spawn(async move {
             let names = names.iter().map(ToString::to_string).collect();
-            let issued = request::ask(&identity, ca, &mesh, &holders, names).await;
+            let issued = request::send(&identity, ca, &mesh, &holders, names).await;
             JobResult::Issued(issued.map(Box::new))
         });
         self.busy = true;
     }
 
-    fn take(&mut self, done: Result<JobResult, JoinError>) -> Result<(), JoinError> {
+    fn finish_job(&mut self, done: Result<JobResult, JoinError>) -> Result<(), JoinError> {
         match done? {
-            JobResult::Looked(look) => {
+            JobResult::Polled(stamps) => {
                 self.busy = false;
                 if let Some(HttpsCertificate { source: Source::Files(watched), .. }) = &mut self.web
-                    && watched.is_to_be_read(look)
+                    && watched.needs_reload(stamps)
                 {
                     self.read_files();
                 }
             }
             JobResult::Read(read) => {
                 self.busy = false;
-                let (look, read) = *read;
-                self.take_files(look, read);
+                let (stamps, read) = *read;
+                self.install_files(stamps, read);
             }
             JobResult::Issued(issued) => {
                 self.busy = false;
-                self.take_certificate(issued);
+                self.install_issued(issued);
             }
             JobResult::Stored(Ok(())) => {}
             JobResult::Stored(Err(error)) => tracing::warn!(
@@ -215,11 +215,11 @@ impl HttpsCertificateManager {
         Ok(())
     }
 
-    /// The settings were read again, or a person asked for that: what they name is looked at anew.
-    fn read_again(&mut self) {
+    /// Rereads the configured certificate files after a settings reload.
+    fn reload(&mut self) {
         let settings = Arc::clone(&self.parts.settings.borrow_and_update());
         if let Some(HttpsCertificate { source: Source::Files(watched), .. }) = &mut self.web {
-            watched.point_to(CertificateFiles::of(&settings));
+            watched.set_paths(CertificateFiles::of(&settings));
             self.read_files();
         }
     }
@@ -230,7 +230,7 @@ impl HttpsCertificateManager {
         self.busy = true;
         let files = self.files.clone();
         self.jobs.spawn(async move {
-            let read = files.run(move || Ok(pair.look_and_read())).await;
+            let read = files.run(move || Ok(pair.stat_and_read())).await;
             let failed = |error: FileWorkError| {
                 let path = "the HTTPS certificate".to_owned();
                 (FileStamps::default(), Err(WebTlsError::File { path, reason: error.to_string() }))
@@ -239,17 +239,17 @@ impl HttpsCertificateManager {
         });
     }
 
-    fn take_files(&mut self, look: FileStamps, read: ReadResult) {
-        let taken = read.and_then(|(chain, key)| {
-            let shown = CertifiedKey { chain, key };
-            let life = shown.life();
-            self.replace(shown).map(|()| life)
+    fn install_files(&mut self, stamps: FileStamps, read: ReadResult) {
+        let installed = read.and_then(|(chain, key)| {
+            let certified = CertifiedKey { chain, key };
+            let life = certified.validity();
+            self.replace(certified).map(|()| life)
         });
         let Some(HttpsCertificate { source: Source::Files(watched), .. }) = &mut self.web else { return };
-        watched.was_read(look);
-        match taken {
+        watched.mark_read(stamps);
+        match installed {
             Ok(life) => {
-                watched.shows(life);
+                watched.set_validity(life);
                 tracing::info!(
                     certificate = %watched.pair().certificate.display(),
                     "HTTPS certificate loaded; new connections use it"
@@ -262,9 +262,9 @@ impl HttpsCertificateManager {
         }
     }
 
-    fn take_certificate(&mut self, issued: Result<Box<WebCertificate>, String>) {
+    fn install_issued(&mut self, issued: Result<Box<WebCertificate>, String>) {
         let at = Instant::now();
-        let taken = issued.and_then(|certificate| {
+        let installed = issued.and_then(|certificate| {
             self.replace(CertifiedKey::of(&certificate)).map_err(|error| error.to_string())?;
             Ok(certificate)
         });
@@ -273,11 +273,11 @@ impl HttpsCertificateManager {
         else {
             return;
         };
-        match taken {
+        match installed {
             Ok(certificate) => {
                 let certificate = Arc::<WebCertificate>::from(certificate);
-                let left_out = plan.issued(certificate.names(), certificate.life(), rand::random(), at);
-                tell_issued(&certificate, &left_out);
+                let omitted = plan.issued(certificate.names(), certificate.life(), rand::random(), at);
+                log_issued(&certificate, &omitted);
                 *held = Some(Arc::clone(&certificate));
                 let directory = self.directory.clone();
                 let files = self.files.clone();
@@ -286,52 +286,52 @@ impl HttpsCertificateManager {
                     JobResult::Stored(files.run(store).await)
                 });
             }
-            Err(reason) => tell_failure(plan, &reason, at),
+            Err(reason) => log_failure(plan, &reason, at),
         }
     }
 
-    /// Puts another certificate in force. What was in force stays when it cannot be.
-    fn replace(&mut self, shown: CertifiedKey) -> Result<(), WebTlsError> {
+    /// Installs a certificate. On failure, the previous one stays in use.
+    fn replace(&mut self, certified: CertifiedKey) -> Result<(), WebTlsError> {
         let Some(web) = &mut self.web else { return Ok(()) };
         let identity = self.parts.credentials.identity();
-        let (chain, key) = shown.pair();
+        let (chain, key) = certified.pair();
         web.tls.replace(chain, key, Some((identity.trust(), self.parts.credentials.clock())))?;
-        web.shown = Some(shown);
+        web.certified = Some(certified);
         Ok(())
     }
 
-    /// Shows the same certificate under the trust that is in force now.
-    fn show(&mut self) {
-        let Some(shown) = self.web.as_mut().and_then(|web| web.shown.take()) else { return };
-        let (chain, key) = shown.pair();
-        if let Err(error) = self.replace(shown) {
+    /// Reinstalls the current certificate with the current trust list.
+    fn refresh_trust(&mut self) {
+        let Some(certified) = self.web.as_mut().and_then(|web| web.certified.take()) else { return };
+        let (chain, key) = certified.pair();
+        if let Err(error) = self.replace(certified) {
             tracing::warn!(%error, "HTTPS client certificates are still checked against the previous trust \
                                     list");
             if let Some(web) = &mut self.web {
-                web.shown = Some(CertifiedKey { chain, key });
+                web.certified = Some(CertifiedKey { chain, key });
             }
         }
     }
 }
 
-fn tell_issued(certificate: &WebCertificate, left_out: &[WebName]) {
+fn log_issued(certificate: &WebCertificate, omitted: &[WebName]) {
     let texts = |names: &[WebName]| names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     tracing::info!(
         names = texts(certificate.names()),
         good_for_s = certificate.life().validity().as_secs(),
         "the CA issued an HTTPS certificate, which new connections use"
     );
-    if !left_out.is_empty() {
+    if !omitted.is_empty() {
         tracing::warn!(
-            names = texts(left_out),
+            names = texts(omitted),
             "the HTTPS certificate is not valid for these names: the CA predates HTTPS support and cannot \
              sign them; rotate it with `lineside certs rotate-ca`, or have clients use the IP address"
         );
     }
 }
 
-fn tell_failure(plan: &mut RenewalPlan, reason: &str, at: Instant) {
-    match (plan.failed(at), plan.has_one()) {
+fn log_failure(plan: &mut RenewalPlan, reason: &str, at: Instant) {
+    match (plan.failed(at), plan.has_certificate()) {
         (false, _) => tracing::debug!(reason, "no certificate for HTTPS yet"),
         (true, true) => {
             tracing::warn!(
@@ -348,11 +348,11 @@ fn tell_failure(plan: &mut RenewalPlan, reason: &str, at: Instant) {
     }
 }
 
-/// The others with the authority's key.
+/// Returns the other CA hosts that are present.
 fn holders(rows: &[MemberRow], this: NodeId) -> Vec<Destination> {
-    let there = rows.iter().filter(|row| {
+    let hosts = rows.iter().filter(|row| {
         let has_key = row.member.as_ref().is_some_and(|state| state.authority);
         has_key && row.node != this && row.state.parse().is_ok_and(lineside_wire::Standing::is_present)
     });
-    there.map(|row| Destination { node: row.node, address: row.address }).collect()
+    hosts.map(|row| Destination { node: row.node, address: row.address }).collect()
 }

@@ -8,23 +8,24 @@ use std::{
 use lineside_certs::WebName;
 use lineside_member_config::{Config, host_name};
 
-/// The names and addresses that are set, else those by which clients can be expected to dial: the host's name under
-/// `.local`, the address that the others are told, and this machine itself. What the authority does not speak for is
-/// left out. The virtual IP and its name come in addition.
-pub(super) fn wanted(config: &Config, told: IpAddr) -> BTreeSet<WebName> {
+/// Returns the names to request: the configured or default ones, plus the virtual IP and its name.
+///
+/// The defaults are the host name, also under `.local`, the advertised address and loopback. Names that the CA may not
+/// sign are omitted.
+pub(super) fn wanted(config: &Config, advertised: IpAddr) -> BTreeSet<WebName> {
     let mut names: BTreeSet<WebName> = match &config.gateway.tls_names {
-        // Each was read when the settings were checked.
+        // Each name was parsed when the settings were validated.
         Some(names) => names.iter().filter_map(|name| name.parse().ok()).collect(),
-        None => usual(&host_name(), told, config.gateway.http.ip()),
+        None => default_names(&host_name(), advertised, config.gateway.http.ip()),
     };
     names.extend(config.gateway.virtual_names().filter_map(|name| name.parse::<WebName>().ok()));
     names
 }
 
-fn usual(host: &str, told: IpAddr, served: IpAddr) -> BTreeSet<WebName> {
+fn default_names(host: &str, advertised: IpAddr, served: IpAddr) -> BTreeSet<WebName> {
     let short = host.split('.').next().unwrap_or_default();
     let names = [host.to_owned(), format!("{short}.local"), "localhost".to_owned()];
-    let addresses = [told, served, IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+    let addresses = [advertised, served, IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
         .map(|ip| ip.to_string());
     names.iter().chain(&addresses).filter_map(|name| name.parse().ok()).collect()
 }
@@ -40,9 +41,9 @@ mod tests {
     #[test]
     fn without_settings_clients_are_expected_at_the_usual_names() {
         let any = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-        let names = usual("press-1", [192, 168, 1, 20].into(), any);
+        let names = default_names("press-1", [192, 168, 1, 20].into(), any);
         assert_eq!(texts(&names), ["127.0.0.1", "192.168.1.20", "::1", "localhost", "press-1.local"]);
-        let names = usual("press-1.plant.lan", [10, 0, 0, 7].into(), [10, 1, 0, 7].into());
+        let names = default_names("press-1.plant.lan", [10, 0, 0, 7].into(), [10, 1, 0, 7].into());
         let full =
             ["10.0.0.7", "10.1.0.7", "127.0.0.1", "::1", "localhost", "press-1.local", "press-1.plant.lan"];
         assert_eq!(texts(&names), full);
@@ -50,9 +51,12 @@ mod tests {
 
     #[test]
     fn what_the_authority_does_not_speak_for_is_left_out() {
-        let names = usual("gateway.example.org", [8, 8, 8, 8].into(), Ipv4Addr::LOCALHOST.into());
+        let names = default_names("gateway.example.org", [8, 8, 8, 8].into(), Ipv4Addr::LOCALHOST.into());
         assert_eq!(texts(&names), ["127.0.0.1", "::1", "gateway.local", "localhost"]);
-        assert_eq!(texts(&usual("a_b", Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into())).len(), 3);
+        assert_eq!(
+            texts(&default_names("a_b", Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into())).len(),
+            3
+        );
     }
 
     #[test]

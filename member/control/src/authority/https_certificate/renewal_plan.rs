@@ -1,4 +1,4 @@
-//! When to ask the cluster's authority for a certificate for HTTPS. Pure, but for the lines that tell of it.
+//! Decides when to request an HTTPS certificate from the cluster's CA. Pure.
 
 use std::{
     collections::BTreeSet,
@@ -8,94 +8,94 @@ use std::{
 use lineside_certs::{Renewal, WebName};
 use tokio::time::Instant;
 
-/// Between an attempt that failed and the next: it doubles up to the longest. Whoever starts the machine with the key does not
-/// wait long, and a day of attempts is little work for it.
-const AGAIN_FIRST: Duration = Duration::from_secs(1);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// Bounds of the exponential backoff after a failed attempt. A CA host that comes back is used soon, and a day of
+/// retries costs it little.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// How long a certificate that was just issued is kept even if it is to be renewed already: a gateway whose clock is days
-/// ahead must not ask for one after the other. A quarter of its life, at most this.
-const REST_MAX: Duration = Duration::from_secs(3600);
+/// A new certificate is kept for a quarter of its lifetime, up to this limit, even if it is already due. Otherwise a
+/// gateway whose clock is days ahead would renew in a loop.
+const COOLDOWN_MAX: Duration = Duration::from_secs(3600);
 
-/// The same for one whose time has not begun: the authority's clock was ahead, and clients of HTTPS reject it until
-/// another one is there.
-const REST_EARLY: Duration = Duration::from_secs(600);
+/// The cooldown for a certificate that is not yet valid, because the CA's clock was ahead. HTTPS clients reject such a
+/// certificate until it is replaced.
+const EARLY_COOLDOWN: Duration = Duration::from_secs(600);
 
-/// How long a member that has just started waits to see one with the authority's key, before that is told.
+/// Time after startup to find a CA host, during which failures cause no warning.
 const START_GRACE: Duration = Duration::from_secs(10);
 
-/// What is known of the present certificate and of the attempts for the next.
+/// The current certificate, and the state of the attempts to renew it.
 #[derive(Debug)]
 pub(super) struct RenewalPlan {
-    present: Option<CurrentCertificate>,
-    /// The names of the attempt that runs, or was the last.
-    asked: BTreeSet<WebName>,
+    current: Option<CurrentCertificate>,
+    /// The names in the current or last request.
+    requested: BTreeSet<WebName>,
     not_before: Instant,
-    again_after: Duration,
+    backoff: Duration,
     started: Instant,
-    /// That there is none, or no new one, was told.
-    told: bool,
+    /// Whether the current series of failures has been logged.
+    warned: bool,
 }
 
 #[derive(Debug)]
 struct CurrentCertificate {
-    /// What was asked for, which may be more than what was given.
+    /// The requested names, which may be more than the CA granted.
     names: BTreeSet<WebName>,
-    begins: SystemTime,
+    valid_from: SystemTime,
     due: SystemTime,
-    /// Not renewed for its age before,
-    rests_until: Instant,
-    /// and not for having not begun before this.
-    early_until: Instant,
-    /// Whether it leads to the authority that signs now.
-    is_current: bool,
+    /// The earliest time to renew because of age.
+    cooldown_until: Instant,
+    /// The earliest time to renew because the certificate is not yet valid.
+    early_cooldown_until: Instant,
+    /// Whether the certificate chains to the CA that currently signs.
+    is_issuer_current: bool,
 }
 
 impl RenewalPlan {
-    /// Begins with the certificate that was kept, if any.
-    pub(super) fn new(kept: Option<(BTreeSet<WebName>, Renewal)>, jitter: f64, at: Instant) -> Self {
-        let present = kept.map(|(names, life)| CurrentCertificate {
+    /// Starts from the stored certificate, if any.
+    pub(super) fn new(stored: Option<(BTreeSet<WebName>, Renewal)>, jitter: f64, at: Instant) -> Self {
+        let current = stored.map(|(names, life)| CurrentCertificate {
             names,
-            begins: life.not_before,
+            valid_from: life.not_before,
             due: life.due_at(jitter),
-            rests_until: at,
-            early_until: at,
-            is_current: true,
+            cooldown_until: at,
+            early_cooldown_until: at,
+            is_issuer_current: true,
         });
         Self {
-            present,
-            asked: BTreeSet::new(),
+            current,
+            requested: BTreeSet::new(),
             not_before: at,
-            again_after: AGAIN_FIRST,
+            backoff: BACKOFF_MIN,
             started: at,
-            told: false,
+            warned: false,
         }
     }
 
-    /// Whether to ask now for a certificate with these names: there is none, it is half over, names have changed, or the
-    /// authority has.
+    /// Whether to request a certificate for `names` now: there is none, half its lifetime has passed, or the names or
+    /// the CA have changed.
     pub(super) fn is_due(&self, names: &BTreeSet<WebName>, now: SystemTime, at: Instant) -> bool {
-        let is_young = |present: &CurrentCertificate| now < present.due || at < present.rests_until;
-        let has_begun = |present: &CurrentCertificate| present.begins <= now || at < present.early_until;
-        let is_good = |present: &CurrentCertificate| {
-            is_young(present) && has_begun(present) && present.is_current && present.names == *names
+        let is_young = |current: &CurrentCertificate| now < current.due || at < current.cooldown_until;
+        let has_begun =
+            |current: &CurrentCertificate| current.valid_from <= now || at < current.early_cooldown_until;
+        let is_good = |current: &CurrentCertificate| {
+            is_young(current) && has_begun(current) && current.is_issuer_current && current.names == *names
         };
-        self.not_before <= at && !names.is_empty() && !self.present.as_ref().is_some_and(is_good)
+        self.not_before <= at && !names.is_empty() && !self.current.as_ref().is_some_and(is_good)
     }
 
-    /// Another trust list is in force, under which the present certificate is good or not.
-    pub(super) fn judged(&mut self, is_current: bool) {
-        if let Some(present) = &mut self.present {
-            present.is_current = is_current;
+    /// Records whether the certificate's issuer is still current under a new trust list.
+    pub(super) fn set_issuer_current(&mut self, is_issuer_current: bool) {
+        if let Some(current) = &mut self.current {
+            current.is_issuer_current = is_issuer_current;
         }
     }
 
-    /// Notes that a certificate for these names was asked for.
-    pub(super) fn asked(&mut self, names: BTreeSet<WebName>) {
-        self.asked = names;
+    pub(super) fn set_requested(&mut self, names: BTreeSet<WebName>) {
+        self.requested = names;
     }
 
-    /// It brought a certificate. Gives the names that were asked for and are not in it.
+    /// Records an issued certificate. Returns the requested names that it lacks.
     pub(super) fn issued(
         &mut self,
         names: &[WebName],
@@ -103,31 +103,30 @@ impl RenewalPlan {
         jitter: f64,
         at: Instant,
     ) -> Vec<WebName> {
-        let missing = self.asked.iter().filter(|name| !names.contains(name)).cloned().collect();
-        self.present = Some(CurrentCertificate {
-            names: std::mem::take(&mut self.asked),
-            begins: life.not_before,
+        let missing = self.requested.iter().filter(|name| !names.contains(name)).cloned().collect();
+        self.current = Some(CurrentCertificate {
+            names: std::mem::take(&mut self.requested),
+            valid_from: life.not_before,
             due: life.due_at(jitter),
-            rests_until: at + REST_MAX.min(life.validity() / 4),
-            early_until: at + REST_EARLY,
-            is_current: true,
+            cooldown_until: at + COOLDOWN_MAX.min(life.validity() / 4),
+            early_cooldown_until: at + EARLY_COOLDOWN,
+            is_issuer_current: true,
         });
-        self.again_after = AGAIN_FIRST;
-        self.told = false;
+        self.backoff = BACKOFF_MIN;
+        self.warned = false;
         missing
     }
 
-    /// It failed, or there was nobody to ask: this is tried again. True when people are to be told.
+    /// Schedules a retry after a failure, or when no CA host is available. Returns whether to log a warning.
     pub(super) fn failed(&mut self, at: Instant) -> bool {
-        self.not_before = at + self.again_after;
-        self.again_after = AGAIN_MAX.min(2 * self.again_after);
+        self.not_before = at + self.backoff;
+        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
         let in_grace = at < self.started + START_GRACE;
-        !in_grace && !std::mem::replace(&mut self.told, true)
+        !in_grace && !std::mem::replace(&mut self.warned, true)
     }
 
-    /// Whether there is one at all.
-    pub(super) const fn has_one(&self) -> bool {
-        self.present.is_some()
+    pub(super) const fn has_certificate(&self) -> bool {
+        self.current.is_some()
     }
 }
 
@@ -145,7 +144,7 @@ mod tests {
         SystemTime::UNIX_EPOCH + n * DAY
     }
 
-    /// One of two weeks.
+    /// A validity period of two weeks.
     fn life() -> Renewal {
         Renewal { not_before: day(100), not_after: day(114) }
     }
@@ -155,11 +154,11 @@ mod tests {
         let at = Instant::now();
         let wanted = names(&["press.local", "10.0.0.7"]);
         let mut plan = RenewalPlan::new(None, 1.0, at);
-        assert!(plan.is_due(&wanted, day(100), at) && !plan.has_one());
-        plan.asked(wanted.clone());
+        assert!(plan.is_due(&wanted, day(100), at) && !plan.has_certificate());
+        plan.set_requested(wanted.clone());
         let given: Vec<_> = wanted.iter().cloned().collect();
         assert_eq!(plan.issued(&given, life(), 1.0, at), []);
-        assert!(!plan.is_due(&wanted, day(106), at) && plan.is_due(&wanted, day(107), at + REST_MAX));
+        assert!(!plan.is_due(&wanted, day(106), at) && plan.is_due(&wanted, day(107), at + COOLDOWN_MAX));
     }
 
     #[test]
@@ -167,11 +166,11 @@ mod tests {
         let at = Instant::now();
         let wanted = names(&["press.local"]);
         let mut plan = RenewalPlan::new(None, 1.0, at);
-        plan.asked(wanted.clone());
+        plan.set_requested(wanted.clone());
         plan.issued(&wanted.iter().cloned().collect::<Vec<_>>(), life(), 1.0, at);
         assert!(
-            !plan.is_due(&wanted, day(110), at + REST_MAX / 2)
-                && plan.is_due(&wanted, day(110), at + REST_MAX)
+            !plan.is_due(&wanted, day(110), at + COOLDOWN_MAX / 2)
+                && plan.is_due(&wanted, day(110), at + COOLDOWN_MAX)
         );
         assert!(plan.is_due(&names(&["weld.local"]), day(110), at), "another name is another reason");
     }
@@ -181,13 +180,13 @@ mod tests {
         let at = Instant::now();
         let wanted = names(&["press.local"]);
         let mut plan = RenewalPlan::new(None, 1.0, at);
-        plan.asked(wanted.clone());
+        plan.set_requested(wanted.clone());
         plan.issued(&wanted.iter().cloned().collect::<Vec<_>>(), life(), 1.0, at);
         assert!(
-            !plan.is_due(&wanted, day(70), at + REST_EARLY / 2),
+            !plan.is_due(&wanted, day(70), at + EARLY_COOLDOWN / 2),
             "the authority's clock may still be ahead"
         );
-        assert!(plan.is_due(&wanted, day(70), at + REST_EARLY));
+        assert!(plan.is_due(&wanted, day(70), at + EARLY_COOLDOWN));
     }
 
     #[test]
@@ -195,7 +194,7 @@ mod tests {
         let at = Instant::now();
         let wanted = names(&["press.local"]);
         let plan = RenewalPlan::new(Some((wanted.clone(), life())), 0.0, at);
-        assert!(plan.has_one() && !plan.is_due(&wanted, day(104), at));
+        assert!(plan.has_certificate() && !plan.is_due(&wanted, day(104), at));
     }
 
     #[test]
@@ -204,7 +203,7 @@ mod tests {
         let wanted = names(&["10.0.0.7"]);
         let mut plan = RenewalPlan::new(Some((wanted.clone(), life())), 0.0, at);
         assert!(plan.is_due(&names(&["10.0.0.8"]), day(101), at));
-        plan.judged(false);
+        plan.set_issuer_current(false);
         assert!(plan.is_due(&wanted, day(101), at));
     }
 
@@ -213,7 +212,7 @@ mod tests {
         let at = Instant::now();
         let wanted = names(&["press.local", "10.0.0.7"]);
         let mut plan = RenewalPlan::new(None, 0.0, at);
-        plan.asked(wanted.clone());
+        plan.set_requested(wanted.clone());
         let given: Vec<_> = names(&["10.0.0.7"]).into_iter().collect();
         let missing = plan.issued(&given, life(), 0.0, at);
         assert_eq!(missing, names(&["press.local"]).into_iter().collect::<Vec<_>>());
@@ -226,16 +225,16 @@ mod tests {
         let wanted = names(&["press.local"]);
         let mut plan = RenewalPlan::new(None, 0.0, start);
         let mut at = start;
-        let mut told = 0;
+        let mut warned = 0;
         for _ in 0..10 {
-            told += u32::from(plan.failed(at));
+            warned += u32::from(plan.failed(at));
             assert!(!plan.is_due(&wanted, day(101), at));
             while !plan.is_due(&wanted, day(101), at) {
-                at += AGAIN_FIRST;
+                at += BACKOFF_MIN;
             }
         }
-        assert_eq!(told, 1);
+        assert_eq!(warned, 1);
         let waited = at - start;
-        assert!(4 * AGAIN_MAX < waited && waited < 8 * AGAIN_MAX, "{waited:?}");
+        assert!(4 * BACKOFF_MAX < waited && waited < 8 * BACKOFF_MAX, "{waited:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the cluster's authority for a certificate for HTTPS.
+//! Requests an HTTPS certificate from the cluster's CA.
 
 use lineside_certs::{CertificateRequest, Identity, WebCertificate};
 use lineside_mesh::{Destination, Mesh};
@@ -7,9 +7,9 @@ use lineside_wire::{Enrolled, WebParams, method};
 
 use crate::authority::ca_worker::CaHandle;
 
-/// Asks the authority on this machine, else members with the authority's key, in this order.
-pub(super) async fn ask(
-    present: &Identity,
+/// Sends the request to the local CA, falling back to `holders` in order.
+pub(super) async fn send(
+    identity: &Identity,
     ca: Option<CaHandle>,
     mesh: &Mesh,
     holders: &[Destination],
@@ -17,9 +17,10 @@ pub(super) async fn ask(
 ) -> Result<WebCertificate, String> {
     let request = CertificateRequest::new();
     let params = WebParams { csr: request.csr().to_vec().into(), names };
-    let at_desk = ca.map(|ca| ca.web(present.holder().clone(), params.clone()));
+    let local_attempt = ca.map(|ca| ca.web(identity.holder().clone(), params.clone()));
     let holders = Holders { method: method::CERTS_WEB, mesh, holders };
-    let use_it =
-        |answer: Enrolled| WebCertificate::of(&request, present, &answer).map_err(|error| error.to_string());
-    holders.ask(at_desk, &params, use_it).await
+    let into_certificate = |response: Enrolled| {
+        WebCertificate::of(&request, identity, &response).map_err(|error| error.to_string())
+    };
+    holders.ask(local_attempt, &params, into_certificate).await
 }

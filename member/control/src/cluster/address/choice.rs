@@ -2,9 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
-/// Looks in a row in which another address must be better, before it replaces one that the machine still has. In that
-/// time peers test the announced address.
-const SETTLE_LOOKS: u8 = 3;
+/// Consecutive polls for which another address must be better before it replaces one that still exists. Meanwhile,
+/// peers probe the announced address.
+const SETTLE_POLLS: u8 = 3;
 
 /// One address of a network interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,17 +15,17 @@ pub(crate) struct Interface {
     pub(crate) has_default_route: bool,
 }
 
-/// What an interface leads to, the least likely way to a peer first.
+/// The type of an interface, ordered from least to most likely to reach a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// Containers or virtual machines on this one. Every machine has the same address there.
+    /// A bridge to local containers or virtual machines. Its address is the same on every machine.
     Bridge,
     /// A VPN. It may hold the default route, and is still not the LAN.
     Tunnel,
     Card,
 }
 
-/// How many peers are connected through each own address.
+/// How many peers are connected through each local address.
 pub(crate) type PeerCounts = BTreeMap<IpAddr, usize>;
 
 /// The announced address, and its history.
@@ -34,12 +34,12 @@ pub(crate) struct Choice {
     current: Option<IpAddr>,
     /// The last announced address that had peers.
     proven: Option<IpAddr>,
-    /// An address that is better than the current one, and for how many looks it has been.
+    /// An address that is better than the current one, and for how many polls it has been.
     challenger: Option<(IpAddr, u8)>,
 }
 
 impl Interface {
-    /// The rank that its kind and state give it.
+    /// Ranks the interface by kind and state. Higher is better.
     fn rank(&self) -> impl Ord + use<> {
         let is_link_local = matches!(self.ip, IpAddr::V4(ip) if ip.is_link_local());
         // IPv4 before the default route: a peer that listens on 0.0.0.0 cannot dial IPv6.
@@ -47,7 +47,7 @@ impl Interface {
     }
 }
 
-/// Returns the address that is best while peers reach all equally. Of equals it is the system's first.
+/// Returns the best interface, disregarding peers. Ties go to the first in the system's order.
 pub(crate) fn preferred(interfaces: &[Interface]) -> Option<&Interface> {
     interfaces.iter().min_by_key(|interface| Reverse(interface.rank()))
 }
@@ -69,7 +69,7 @@ impl Choice {
     }
 
     /// Returns the addresses to offer, the announced one first.
-    pub(crate) fn look(&mut self, interfaces: &[Interface], peers: &PeerCounts) -> Vec<IpAddr> {
+    pub(crate) fn update(&mut self, interfaces: &[Interface], peers: &PeerCounts) -> Vec<IpAddr> {
         let peers_of = |ip: IpAddr| peers.get(&ip).copied().unwrap_or_default();
         let is_alone = interfaces.iter().all(|interface| peers_of(interface.ip) == 0);
         // Peers that are switched off for the night are no reason to move.
@@ -84,9 +84,9 @@ impl Choice {
         let mut offered: Vec<IpAddr> = usable.iter().map(|interface| interface.ip).collect();
         let Some(&best) = offered.first() else { return offered };
 
-        let looks = self.challenger.filter(|(ip, _)| *ip == best).map_or(1, |(_, looks)| looks + 1);
-        let kept = self.current.filter(|ip| *ip != best && offered.contains(ip) && looks < SETTLE_LOOKS);
-        self.challenger = kept.map(|_| (best, looks));
+        let polls = self.challenger.filter(|(ip, _)| *ip == best).map_or(1, |(_, polls)| polls + 1);
+        let kept = self.current.filter(|ip| *ip != best && offered.contains(ip) && polls < SETTLE_POLLS);
+        self.challenger = kept.map(|_| (best, polls));
         let current = *self.current.insert(kept.unwrap_or(best));
         if peers_of(current) > 0 {
             self.proven = Some(current);
@@ -116,15 +116,15 @@ mod tests {
     const DOCKER: Interface = interface([172, 17, 0, 1], Kind::Bridge);
     const VPN: Interface = interface([10, 8, 0, 7], Kind::Tunnel);
 
-    /// What is announced at each of `SETTLE_LOOKS` looks.
+    /// Returns the announced address after each of `SETTLE_POLLS` polls.
     fn announced(choice: &mut Choice, interfaces: &[Interface], peers: &[(Interface, usize)]) -> Vec<IpAddr> {
         let peers = peers.iter().map(|(interface, count)| (interface.ip, *count)).collect();
-        (0..SETTLE_LOOKS).map(|_| choice.look(interfaces, &peers)[0]).collect()
+        (0..SETTLE_POLLS).map(|_| choice.update(interfaces, &peers)[0]).collect()
     }
 
     #[test]
     fn without_peers_the_card_with_the_default_route_is_announced() {
-        let offered = |interfaces: &[Interface]| Choice::default().look(interfaces, &PeerCounts::new());
+        let offered = |interfaces: &[Interface]| Choice::default().update(interfaces, &PeerCounts::new());
         assert_eq!(offered(&[DOCKER, VPN, CAMERA, routed(LAN)]), [LAN.ip, CAMERA.ip, VPN.ip]);
         assert_eq!(offered(&[routed(VPN), LAN]), [LAN.ip, VPN.ip]);
         assert_eq!(offered(&[Interface { has_carrier: false, ..CAMERA }, LAN]), [LAN.ip, CAMERA.ip]);

@@ -7,14 +7,14 @@ use lineside_gateway::Network;
 
 use super::choice::{Interface, Kind};
 
-/// How the names of interfaces begin that lead to containers and virtual machines.
+/// Name prefixes of interfaces for containers and virtual machines.
 const BRIDGES: [&str; 10] =
     ["docker", "br-", "veth", "virbr", "cni", "lxc", "lxd", "podman", "flannel", "vboxnet"];
-/// The same for VPNs, where the interface is not marked as point-to-point anyway.
+/// Name prefixes of VPN interfaces, which are not always flagged as point-to-point.
 const TUNNELS: [&str; 5] = ["tun", "tap", "wg", "tailscale", "zt"];
 
 /// Reserved for documentation (RFC 5737, RFC 3849), so only a default route leads there.
-const FAR_AWAY: [IpAddr; 2] =
+const DEFAULT_ROUTE_PROBES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// Returns the addresses at which other machines might reach a socket of this family, in the system's order.
@@ -23,10 +23,11 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
     found.retain(|interface| match interface.ip() {
         ip if ip.is_loopback() => false,
         IpAddr::V4(_) => true,
-        // A link-local one is worth nothing without the name of the other machine's interface.
+        // A link-local address is unusable without the remote machine's interface name.
         IpAddr::V6(ip) => with_v6 && !ip.is_unicast_link_local(),
     });
-    let routed: Vec<_> = FAR_AWAY.into_iter().filter(|_| found.len() > 1).filter_map(source_for).collect();
+    let routed: Vec<_> =
+        DEFAULT_ROUTE_PROBES.into_iter().filter(|_| found.len() > 1).filter_map(source_for).collect();
     let described = found.iter().map(|interface| Interface {
         ip: interface.ip(),
         kind: kind(&interface.name, interface.is_p2p),
@@ -36,17 +37,17 @@ pub(crate) fn interfaces(with_v6: bool) -> Vec<Interface> {
     described.collect()
 }
 
-/// Returns whether a card other than loopback has this address, and a link.
+/// Returns whether a non-loopback interface has this address, and its link is up.
 pub fn has_carrier(ip: IpAddr) -> bool {
     let is_up =
         |card: &if_addrs::Interface| matches!(card.oper_status, IfOperStatus::Up | IfOperStatus::Unknown);
-    // A failure to list the cards, as without file descriptors, is no pulled cable.
+    // A failure to list interfaces, as when file descriptors run out, does not mean that the link is down.
     !ip.is_loopback()
         && if_addrs::get_if_addrs()
             .map_or(true, |cards| cards.iter().any(|card| card.ip() == ip && is_up(card)))
 }
 
-/// Returns the name and the address of each card that has another address in the subnet of `ip`.
+/// Returns the name and address of each interface that has another address in the subnet of `ip`.
 pub fn cards_for(ip: IpAddr) -> Vec<(String, IpAddr)> {
     let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
     let in_subnet = found.filter(|card| {
@@ -61,7 +62,7 @@ pub fn cards_for(ip: IpAddr) -> Vec<(String, IpAddr)> {
     in_subnet.map(|card| (card.name.split(':').next().unwrap_or_default().to_owned(), card.ip())).collect()
 }
 
-/// Returns the own address from which packets to `peer` would leave. Connecting a UDP socket sends nothing.
+/// Returns the source address for packets to `peer`. Connecting a UDP socket sends nothing.
 pub(crate) fn source_for(peer: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
