@@ -6,19 +6,19 @@ use lineside_wire::{gateway_method, method};
 
 use crate::API_KEY_PUSH;
 
-/// A usual set of methods for an API key or a login. The key holds the methods, not the role.
+/// A predefined set of methods for an API key or a login. The key stores the methods, not the role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum AccessRole {
-    /// Runs models, and sees which there are.
+    /// Lists and runs models.
     #[default]
     Client,
-    /// Uses the web UI. It neither admits a machine nor shuts one down.
+    /// Uses the web UI, but can neither admit a machine nor shut one down.
     Operator,
-    /// An operator who also adds and changes stations.
+    /// Has an operator's permissions, and also adds and changes stations.
     Engineer,
-    /// A panel at the line: it sees stations and parts, and neither changes nor runs anything.
+    /// Views stations and parts, but can neither change nor run anything. Intended for a panel at the line.
     Viewer,
 }
 

@@ -1,10 +1,10 @@
-//! API keys: what a client over HTTP shows in place of a certificate.
+//! API keys, which HTTP clients present instead of a certificate.
 //!
 //! ```text
 //! lsk_<id, 16 hexadecimal digits>_<secret, 32 bytes as base64url without padding>
 //! ```
 //!
-//! The secret is random and long, so its hash can be told to every member: nobody finds one from the other.
+//! The secret is long and random, so it cannot be recovered from its hash, which every member receives.
 
 use std::{fmt, str::FromStr};
 
@@ -16,24 +16,24 @@ use zeroize::Zeroizing;
 
 use crate::x509::sha256;
 
-/// What every API key begins with. A text that begins otherwise is nobody's key.
+/// The prefix of every API key.
 pub const API_KEY_MARK: &str = "lsk_";
 
-/// Length of the secret's text: 32 bytes in base64url.
+/// The length of the encoded secret: 32 bytes in base64url.
 const SECRET_TEXT_BYTES: usize = 43;
 
-/// The public part of a key: 16 lower-case hexadecimal digits.
+/// The public id of an API key, written as 16 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApiKeyId(pub [u8; 8]);
 
-/// A key as its holder has it. Its secret is in no `Debug` text and wiped from memory when it is dropped.
+/// An API key including its secret. The secret is omitted from `Debug` output and zeroised on drop.
 #[derive(Clone)]
 pub struct WholeApiKey {
     pub(crate) id: ApiKeyId,
     pub(crate) secret: Zeroizing<[u8; 32]>,
 }
 
-/// A text that is no API key. It is not repeated: it may be most of one.
+/// The error for a malformed API key. It omits the input, which may contain most of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not an API key: expected {API_KEY_MARK}, 16 digits, _ and 43 characters; `lineside keys create` \
@@ -41,32 +41,32 @@ pub struct WholeApiKey {
 )]
 pub struct InvalidApiKey;
 
-/// A text that is no id of an API key.
+/// The error for a malformed API key id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an API key id: it has 16 digits of 0-9 and a-f; `lineside keys list` shows them")]
 pub struct InvalidApiKeyId(String);
 
 impl WholeApiKey {
-    /// A new key, which nobody knows yet.
+    /// Generates a random key, without registering it with a CA.
     #[must_use]
     pub fn random() -> Self {
         Self { id: ApiKeyId(rand::rng().random()), secret: Zeroizing::new(rand::rng().random()) }
     }
 
-    /// Its public part.
+    /// The key's public id.
     #[must_use]
     pub const fn id(&self) -> ApiKeyId {
         self.id
     }
 
-    /// What the cluster knows of the secret.
+    /// The hash of the secret, which the cluster stores instead of the secret.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         let hashed = Zeroizing::new([&b"lineside api key v1\0"[..], &self.secret[..]].concat());
         sha256(&hashed)
     }
 
-    /// Whether this is the key that the cluster knows; takes the same time for every wrong secret.
+    /// Returns whether this key matches the trust list entry `known`. The hashes are compared in constant time.
     #[must_use]
     pub fn is(&self, known: &ApiKey) -> bool {
         self.id.0 == *known.id && verify_slices_are_equal(&self.hash(), &*known.hash).is_ok()
@@ -83,15 +83,15 @@ impl FromStr for WholeApiKey {
         if secret.len() != SECRET_TEXT_BYTES {
             return Err(InvalidApiKey);
         }
-        // The estimate for the buffer is rounded up to whole groups.
-        let mut room = Zeroizing::new([0; 33]);
-        let length = URL_SAFE_NO_PAD.decode_slice(secret, &mut room[..]).map_err(|_| InvalidApiKey)?;
-        let bytes = room[..length].try_into().map_err(|_| InvalidApiKey)?;
+        // The decoder rounds its estimate of the output length up to a multiple of three.
+        let mut buffer = Zeroizing::new([0; 33]);
+        let length = URL_SAFE_NO_PAD.decode_slice(secret, &mut buffer[..]).map_err(|_| InvalidApiKey)?;
+        let bytes = buffer[..length].try_into().map_err(|_| InvalidApiKey)?;
         Ok(Self { id, secret: Zeroizing::new(bytes) })
     }
 }
 
-/// The whole key, with the secret.
+/// Formats the key including its secret.
 impl fmt::Display for WholeApiKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let secret = Zeroizing::new(URL_SAFE_NO_PAD.encode(&self.secret[..]));
@@ -122,7 +122,7 @@ impl FromStr for ApiKeyId {
 
     fn from_str(text: &str) -> Result<Self, InvalidApiKeyId> {
         let parsed = u64::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()));
-        // The one spelling: no sign, no upper case, all 16 digits.
+        // Accept only the canonical form: no sign, no upper case, all 16 digits.
         let parsed = parsed.filter(|id| id.to_string() == text);
         parsed.ok_or_else(|| InvalidApiKeyId(text.chars().take(40).collect()))
     }
@@ -175,7 +175,7 @@ mod tests {
             &format!(" {text}"),
             &text.to_uppercase(),
             &text.replace("1a1a_", "1A1A_"),
-            // Bits that no byte holds.
+            // Non-zero trailing bits.
             &format!("{}d", &text[..text.len() - 1]),
         ] {
             assert!(wrong.parse::<WholeApiKey>().is_err(), "{wrong:?} was taken for a key");

@@ -1,8 +1,8 @@
-//! The authority's diary: one JSON object per line for everything that was made, refused or taken back.
+//! The CA's audit log: one JSON object per line for everything that was issued, rejected or revoked.
 //!
-//! A line is on the disk before what it tells of is told to anybody. Of refusals, which anybody can cause, it is only on
-//! its way there, and not every one has its line: see [`refusals`](crate::authority). Nothing in it is secret: tokens are
-//! named by their public part. Each line is also an event of the `tracing` target `audit`.
+//! A line is synced to disk before the result is returned. Rejections, which any peer can cause, are written without a
+//! sync and are rate-limited: see [`refusals`](crate::authority). The log contains no secrets: tokens appear by their
+//! id. Each line is also emitted as an event of the `tracing` target `audit`.
 
 mod changes;
 
@@ -23,7 +23,7 @@ use crate::disk::{self, SECRET_MODE};
 
 const FILE: &str = "audit.jsonl";
 const OLDER_FILE: &str = "audit.jsonl.1";
-/// Length at which a new file is begun, in bytes: with the one before it, some hundred thousand lines.
+/// The size at which the file is rotated, in bytes. The two files together hold on the order of 100,000 lines.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 static WRITING: Mutex<()> = Mutex::new(());
@@ -35,7 +35,7 @@ pub(crate) enum Event {
     AuthorityCreated,
     TokenCreated,
     TokenUsed,
-    /// The answer to a token was told once more, to the same key.
+    /// The response to a join was sent again, for the same token and public key.
     TokenAnsweredAgain,
     TokenRefused,
     TokenRevoked,
@@ -52,29 +52,29 @@ pub(crate) enum Event {
     RotationFinished,
     PassphraseSet,
     PassphraseRemoved,
-    /// The CA was packed for another member. Only that member's log says whether it arrived.
+    /// The CA was exported for another member. Only that member's log records whether it arrived.
     CaKeySent,
     CaKeyReceived,
     CaRestored,
     CaResumed,
     ModelSigned,
-    /// Somebody brought a model into the cluster, by way of the member whose log this is.
+    /// A model was added to the cluster through the member that owns this log.
     ModelBrought,
-    /// What a second holder of the key published was taken over.
+    /// The trust list of another CA host was merged.
     TrustMerged,
-    /// The lines just before this one tell of something that could not be written: it did not happen.
+    /// The change in the preceding lines could not be written, and did not take effect.
     NotDone,
     #[serde(untagged)]
     Change(AuditEvent),
 }
 
-/// One line. What does not concern it is left out.
+/// An entry of the audit log. Fields that do not apply to the event are omitted.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Line {
     pub(crate) event: Event,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
-    /// Public part of an API key.
+    /// The id of an API key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -85,34 +85,33 @@ pub(crate) struct Line {
     pub(crate) name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) serial: Option<String>,
-    /// Serial number of the certificate that this one is to take the place of.
+    /// The serial number of the certificate that a renewal replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) generation: Option<u32>,
-    /// The name of a model, and its version where it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// The hash that names its files.
+    /// The content hash of the model's files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) contents: Option<String>,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ends: Option<u64>,
-    /// Address of whoever asked.
+    /// The address or name of the requester.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) from: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
-    /// How many refusals of the same kind before this one have no line of their own.
+    /// How many rejections of the same kind were suppressed before this one.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) left_out: u64,
-    /// What a request asked for and did not get.
+    /// Requested extensions or names that were not granted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ignored: Vec<String>,
-    /// Number of the trust list that came of it.
+    /// The number of the resulting trust list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trust: Option<u64>,
 }
@@ -154,11 +153,12 @@ struct DatedLine<'a> {
     line: &'a Line,
 }
 
-/// Writes down that a model came into the cluster by way of this member, and who brought it. `directory` is the member's
-/// own: only one member has the authority's log.
+/// Records that the author `by` added a model to the cluster through this member.
+///
+/// `directory` is the member's own, since only a CA host has the CA's log.
 ///
 /// # Errors
-/// The disk takes nothing.
+/// The log cannot be written.
 pub fn note_model(
     directory: &Path,
     (name, version, contents): (&ModelName, ModelVersion, ContentHash),
@@ -175,17 +175,17 @@ pub fn note_model(
     append(directory, &[line], now)
 }
 
-/// Appends lines to the diary in `directory`, and waits until they are on the disk.
+/// Appends lines to the audit log in `directory`, and syncs it to disk.
 pub(crate) fn append(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<()> {
     write(directory, lines, now)?.map_or(Ok(()), |file| file.sync_all())
 }
 
-/// As [`append`], without waiting for the disk: nobody gains anything from what they tell of.
-pub(crate) fn note(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<()> {
+/// Appends lines without syncing. This suffices for rejections, which grant nothing.
+pub(crate) fn append_unsynced(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<()> {
     write(directory, lines, now).map(drop)
 }
 
-/// Gives the file, when there was anything to write.
+/// Appends lines, rotating the log if it is full. Returns the file, or `None` if `lines` is empty.
 fn write(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<Option<File>> {
     if lines.is_empty() {
         return Ok(None);
@@ -197,14 +197,14 @@ fn write(directory: &Path, lines: &[Line], now: SystemTime) -> io::Result<Option
         .collect::<Result<_, _>>()
         .map_err(io::Error::other)?;
     // Two threads that both rotate would drop the older file.
-    let _turn = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     let mut file = open(directory)?;
     if file.metadata()?.len() >= BYTES_MAX {
         std::fs::rename(directory.join(FILE), directory.join(OLDER_FILE))?;
         file = open(directory)?;
     }
     let mut bytes = texts.join("\n") + "\n";
-    if is_cut_off(&mut file)? {
+    if has_partial_line(&mut file)? {
         bytes.insert(0, '\n');
     }
     file.write_all(bytes.as_bytes())?;
@@ -218,8 +218,8 @@ fn open(directory: &Path) -> io::Result<File> {
     disk::open_to_append(&directory.join(FILE), SECRET_MODE)
 }
 
-/// Whether a power cut left half a line: the next one must not be lost in it.
-fn is_cut_off(file: &mut File) -> io::Result<bool> {
+/// Returns whether a power cut left an incomplete last line, which would corrupt the next one.
+fn has_partial_line(file: &mut File) -> io::Result<bool> {
     if file.metadata()?.len() == 0 {
         return Ok(false);
     }
@@ -229,7 +229,7 @@ fn is_cut_off(file: &mut File) -> io::Result<bool> {
     Ok(last != *b"\n")
 }
 
-/// A moment as RFC 3339 writes it, in UTC.
+/// Formats a time as RFC 3339, in UTC.
 fn rfc3339(at: SystemTime) -> String {
     let seconds = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let at = i64::try_from(seconds).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());

@@ -1,11 +1,11 @@
-//! The cluster's certificate authority: a cluster is whoever it signed for.
+//! The cluster's certificate authority (CA), whose certificates define membership.
 //!
 //! ```text
-//! join, renew, revoke, ... ─► transaction: lock ─► registry as it is on the disk ─► change ─► diary ─► disk ─► answer
-//!                                                  (pure: decides)       (keys: sign)
+//! join, renew, revoke, ... ─► lock ─► read registry ─► change ─► audit log ─► write registry ─► response
+//!                                       (the registry decides, the keys sign)
 //! ```
 //!
-//! Several processes may work on one directory, and whole copies of it may work on several machines; see
+//! Several processes can share one directory, and copies of it can be in use on several machines: see
 //! [`Authority::merge`].
 
 mod api_keys;
@@ -63,24 +63,24 @@ use keys::AuthorityKeys;
 use refusals::Refusals;
 use registry::Registry;
 
-/// Longest name of a cluster or a member, in bytes: X.509's own limit for a common name.
+/// The maximum length of a cluster or member name, in bytes. This is the X.509 limit for a common name.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// How long join certificates are good for: longer than any token that they are made for.
+/// Join certificates outlive any token that they are created for.
 const JOIN_CERTIFICATE_LIFETIME: Duration = TOKEN_LIFETIME_MAX.saturating_add(Duration::from_secs(3600));
 
-/// The authority with its keys.
+/// The cluster's certificate authority (CA), with its keys.
 ///
-/// Each change is one transaction: the directory is locked, what another process wrote is read, the change is on disk
-/// (and in the audit log) before it is told.
+/// Each change is a transaction. It locks the directory, reads the changes of other processes, and is written to the
+/// audit log and the registry before it returns.
 pub struct Authority {
     files: Files,
     cluster: ClusterId,
     lifetimes: Lifetimes,
-    /// Kept for the keys of generations that begin while this process runs.
+    /// Retained for the keys of generations that are created while this process runs.
     passphrase: Mutex<Option<Zeroizing<String>>>,
     held: ArcSwap<AuthorityKeys>,
-    /// Whether the log already says that a key cannot be loaded.
+    /// Whether a failure to load a key has already been logged.
     is_key_reported: AtomicBool,
     refusals: Mutex<Refusals>,
     web: Mutex<web::Recent>,
@@ -93,13 +93,13 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes a new cluster: a fresh id, key and certificate in `directory`.
+    /// Creates a cluster, with a new id, CA key and CA certificate in `directory`.
     ///
     /// # Errors
-    /// There is an authority already, even half of one, the name cannot be used, or the files cannot be written.
+    /// A CA already exists, even an incomplete one, the name is invalid, or the files cannot be written.
     pub fn create(directory: &Path, cluster_name: &str, now: SystemTime) -> Result<Self, AuthorityError> {
         let files = Files::at(directory);
-        if files.is_there()? {
+        if files.exists()? {
             return Err(AuthorityError::Exists(directory.to_owned()));
         }
         check_name(cluster_name)?;
@@ -107,8 +107,8 @@ impl Authority {
         disk::tighten_if_empty(directory).map_err(AuthorityError::file(directory))?;
         files.check()?;
         let lock = files.lock()?;
-        // Of two that make a cluster here at once, one has waited for the other.
-        if files.is_there()? {
+        // Another process may have created a CA while this one waited for the lock.
+        if files.exists()? {
             return Err(AuthorityError::Exists(directory.to_owned()));
         }
         let cluster = ClusterId::from_bytes(rand::rng().random());
@@ -131,15 +131,16 @@ impl Authority {
         Self::load(directory)
     }
 
-    /// Loads the authority that [`Authority::create`] made there.
+    /// Loads the CA that [`Authority::create`] created in `directory`.
     ///
     /// # Errors
-    /// It is not there, not whole, not private, damaged, or encrypted.
+    /// The CA is missing, incomplete, not private, damaged or encrypted.
     pub fn load(directory: &Path) -> Result<Self, AuthorityError> {
         Self::open(directory, None)
     }
 
-    /// As [`Authority::load`], for a key that is encrypted with this passphrase. One that is not takes any passphrase.
+    /// Like [`Authority::load`], but decrypts the key with `passphrase`. The passphrase is ignored if the key is not
+    /// encrypted.
     ///
     /// # Errors
     /// As [`Authority::load`], or the passphrase is wrong.
@@ -150,7 +151,7 @@ impl Authority {
     /// Whether the key in `directory` is encrypted.
     ///
     /// # Errors
-    /// There is no authority, or it cannot be read.
+    /// The CA is missing or cannot be read.
     pub fn is_locked(directory: &Path) -> Result<bool, AuthorityError> {
         let files = Files::at(directory);
         let registry = files.existing_registry()?;
@@ -177,28 +178,28 @@ impl Authority {
             refusals: Mutex::default(),
             web: Mutex::default(),
         };
-        // For keys in the clear, what was typed is no passphrase.
+        // Discard the passphrase if the keys are not encrypted.
         authority.keep_passphrase(if Self::is_locked(directory)? { passphrase } else { None });
         Ok(authority)
     }
 
-    /// Whether there is an authority in `directory`, whole or not.
-    pub(crate) fn is_there(directory: &Path) -> Result<bool, AuthorityError> {
-        Files::at(directory).is_there()
+    /// Returns whether `directory` contains a CA, even an incomplete one.
+    pub(crate) fn exists(directory: &Path) -> Result<bool, AuthorityError> {
+        Files::at(directory).exists()
     }
 
-    /// The same authority, whose certificates live so long.
+    /// Sets the lifetimes of the certificates that this CA issues.
     #[must_use]
     pub fn with_lifetimes(self, lifetimes: Lifetimes) -> Self {
         Self { lifetimes, ..self }
     }
 
-    /// Encrypts the keys on disk with a passphrase; `None` keeps them in the clear, as they are at first.
+    /// Encrypts the keys on disk with a passphrase. `None` stores them unencrypted, which is the default.
     ///
-    /// Other processes that have the keys in memory go on with them, and need the new passphrase at their next start.
+    /// Other processes continue with the keys that they have loaded, and need the new passphrase at their next start.
     ///
     /// # Errors
-    /// The passphrase is too short, or the keys cannot be written; the old files are then still there.
+    /// The passphrase is too short, or the keys cannot be written. The old files then remain.
     pub fn set_passphrase(&self, passphrase: Option<&str>) -> Result<(), AuthorityError> {
         match passphrase {
             Some(passphrase) if passphrase.chars().count() < CHARACTERS_MIN => {
@@ -219,87 +220,88 @@ impl Authority {
 }
 
 impl Authority {
-    /// The cluster.
+    /// The cluster id.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The certificate of the authority that signs, PEM; as of the last time that the disk was looked at.
+    /// The issuing CA's certificate in PEM, as of the last read from disk.
     #[must_use]
     pub fn certificate(&self) -> String {
         self.held.load().issuing().pem.clone()
     }
 
-    /// When the authority that signs ends, and with it every certificate that it signed.
+    /// The issuing CA's expiry time. No certificate that it signs expires later.
     #[must_use]
     pub fn not_after(&self) -> SystemTime {
         self.held.load().issuing().not_after
     }
 
-    /// SHA-256 of the SPKI of the authority that signs: what a token carries.
+    /// The SHA-256 of the issuing CA's SPKI, which tokens contain.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         self.held.load().issuing().fingerprint
     }
 
-    /// The generation of the authority that signs.
+    /// The issuing CA's generation.
     #[must_use]
     pub fn generation(&self) -> u32 {
         self.held.load().issuing().generation
     }
 
-    /// Whether the keys here sign for the cluster: false for a copy that a rotation has left behind.
+    /// Returns whether this host has the issuing CA's key. A copy from before a rotation does not.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.held.load().issuing().issuer.is_some()
     }
 
-    /// Changes whenever another process (or this one) changed what is on disk; cheap enough to ask every half second.
+    /// Returns a value that changes whenever any process writes the registry. It is cheap enough to poll twice a
+    /// second.
     #[must_use]
     pub fn disk_version(&self) -> u64 {
         self.files.version()
     }
 
-    /// The present trust list, read from the disk.
+    /// Reads the current trust list from disk.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The registry cannot be read.
     pub fn trust(&self) -> Result<SignedTrust, AuthorityError> {
-        Ok(self.look()?.trust.signed())
+        Ok(self.snapshot()?.trust.signed())
     }
 
-    /// The certificates that were issued and have not been over for long, newest first.
+    /// Lists the issued certificates, newest first. Long-expired ones are pruned.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The registry cannot be read.
     pub fn issued(&self) -> Result<Vec<IssuedRow>, AuthorityError> {
-        Ok(self.look()?.issued())
+        Ok(self.snapshot()?.issued())
     }
 
-    /// The tokens that are known, newest first; those that are over for a day are forgotten.
+    /// Lists the tokens, newest first. A token is pruned a day after it expires.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The registry cannot be read.
     pub fn tokens(&self, now: SystemTime) -> Result<Vec<TokenRow>, AuthorityError> {
-        Ok(self.look()?.token_rows(now))
+        Ok(self.snapshot()?.token_rows(now))
     }
 
-    /// How far a rotation has come.
+    /// Returns the progress of a CA rotation.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The registry cannot be read.
     pub fn rotation(&self, now: SystemTime) -> Result<Rotation, AuthorityError> {
-        Ok(self.look()?.rotation(now))
+        Ok(self.snapshot()?.rotation(now))
     }
 }
 
-/// Who becomes a member, and stays one.
+/// Enrolment and renewal.
 impl Authority {
-    /// Makes a key and a certificate for it. Every field is decided here, none by the holder.
+    /// Generates a key and issues a certificate for it. The CA sets every field.
     ///
     /// # Errors
-    /// The name cannot be used, the node was revoked, the authority's own time is over, or the disk fails.
+    /// The name is invalid, the node was revoked, the CA has expired, or disk I/O fails.
     pub fn issue(&self, subject: &Subject, now: SystemTime) -> Result<Issued, AuthorityError> {
         self.transact(now, |draft| {
             let key = keys::generate()?;
@@ -313,25 +315,27 @@ impl Authority {
         })
     }
 
-    /// Makes a token. It has no addresses yet: see [`Token::at`].
+    /// Creates a join token without addresses. Add them with [`Token::at`].
     ///
     /// # Errors
-    /// The role, the name or the time is not allowed, there are too many open tokens, or the disk fails.
+    /// The role, name or lifetime is not allowed, there are too many open tokens, or disk I/O fails.
     pub fn create_token(&self, order: &TokenOrder, now: SystemTime) -> Result<Token, AuthorityError> {
         self.transact(now, |draft| draft.create_token(order))
     }
 
-    /// Takes a token back. False when there is no open one with this id.
+    /// Revokes a token. Returns `false` if no open token has this id.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Disk I/O fails.
     pub fn revoke_token(&self, id: TokenId, now: SystemTime) -> Result<bool, AuthorityError> {
         self.transact(now, |draft| Ok(draft.revoke_token(id)))
     }
 
-    /// Answers `enrol.join`: the proof is checked before anything of the request is read, and use and issue are one
-    /// transaction. `exporter` is the TLS exporter's value on this connection, `from` the joiner's address for the audit
-    /// log. The same token with the same key gets the same certificate again, for an answer that was lost.
+    /// Serves `enrol.join`: consumes the token and issues a certificate in one transaction.
+    ///
+    /// The proof is verified before the CSR is parsed. `exporter` is the connection's TLS exporter value, and `from` is
+    /// the joiner's address for the audit log. A retry with the same token and key returns the same certificate, in
+    /// case the response was lost.
     ///
     /// # Errors
     /// See [`JoinRefusal`].
@@ -345,7 +349,7 @@ impl Authority {
         self.transact(now, |draft| draft.join(params, exporter, from))
     }
 
-    /// Answers `certs.renew` for the holder of a connection's certificate: it keeps its id, role and name.
+    /// Serves `certs.renew` for an authenticated peer, which keeps its id, role and name.
     ///
     /// # Errors
     /// See [`RenewRefusal`].
@@ -358,9 +362,11 @@ impl Authority {
         self.transact(now, |draft| draft.renew(peer, params))
     }
 
-    /// Answers `enrol.renew`: as [`Authority::renew`], for whoever proves a certificate that opens no connection any
-    /// more, because it is over. `exporter` is the TLS exporter's value on this connection, `from` the address for the
-    /// audit log. Whoever was revoked gets the trust list that says so, and no certificate.
+    /// Serves `enrol.renew`: like [`Authority::renew`], for a peer that proves possession of an expired certificate's
+    /// key.
+    ///
+    /// `exporter` is the connection's TLS exporter value, and `from` is the peer's address for the audit log. A revoked
+    /// peer receives the trust list with its revocation, and no certificate.
     ///
     /// # Errors
     /// See [`RenewRefusal`].
@@ -374,26 +380,27 @@ impl Authority {
         self.transact(now, |draft| draft.renew_expired(params, exporter, from))
     }
 
-    /// Signs a request that a person brought (DER): role, id and name are the person's word, only the public key is the
-    /// request's.
+    /// Signs a DER request that an operator supplied. Role, id and name come from `subject`, and only the public key
+    /// from the request.
     ///
     /// # Errors
-    /// The request or the name cannot be used, the node was revoked, or the disk fails.
+    /// The request or the name is invalid, the node was revoked, or disk I/O fails.
     pub fn sign(&self, csr: &[u8], subject: &Subject, now: SystemTime) -> Result<Enrolled, AuthorityError> {
         self.transact(now, |draft| draft.sign(csr, subject))
     }
 
-    /// Certificates for the join protocol of the member `node`, good for [`TOKEN_LIFETIME_MAX`] and an hour.
+    /// Issues the certificates that the member `node` presents to joiners, valid for [`TOKEN_LIFETIME_MAX`] plus an
+    /// hour.
     ///
     /// # Errors
-    /// They cannot be made.
+    /// The CA cannot be read, or signing fails.
     pub fn join_certificates(
         &self,
         node: NodeId,
         now: SystemTime,
     ) -> Result<JoinCertificates, AuthorityError> {
         let (registry, held) = self.read()?;
-        let mut made = Vec::new();
+        let mut certificates = Vec::new();
         for authority in &held.authorities {
             let Some(issuer) = &authority.issuer else { continue };
             let lifetime = JOIN_CERTIFICATE_LIFETIME;
@@ -409,39 +416,41 @@ impl Authority {
                 .key_provider
                 .load_private_key(key)
                 .map_err(|_| rcgen::Error::CouldNotParseKeyPair)?;
-            made.push((authority.fingerprint, Arc::new(CertifiedKey::new(chain, key))));
+            certificates.push((authority.fingerprint, Arc::new(CertifiedKey::new(chain, key))));
         }
-        Ok(JoinCertificates(made))
+        Ok(JoinCertificates(certificates))
     }
 }
 
-/// Who is trusted no longer.
+/// Revocation, rotation and merging.
 impl Authority {
-    /// Revokes; gives the certificates that this ended. A node or serial that is not known here is revoked all the same.
+    /// Revokes a node or a certificate, even one that is unknown to this host. Returns the known certificates that this
+    /// revoked.
     ///
     /// # Errors
-    /// A serial is not hexadecimal, there are too many revocations, or the disk fails.
+    /// A serial number is not hexadecimal, there are too many revocations, or disk I/O fails.
     pub fn revoke(&self, what: &Revoke, now: SystemTime) -> Result<Vec<IssuedRow>, AuthorityError> {
         self.transact(now, |draft| draft.revoke(what))
     }
 
-    /// Begins a rotation: makes the next generation, signed also by the present one, which from now on signs new
-    /// certificates.
+    /// Starts a rotation by creating the next generation, which issues all further certificates. The current generation
+    /// cross-signs it.
     ///
     /// # Errors
-    /// One runs already, or the disk fails.
+    /// A rotation is already in progress, or disk I/O fails.
     pub fn rotation_start(&self, now: SystemTime) -> Result<Rotation, AuthorityError> {
         let rotation = self.transact(now, |draft| draft.rotation_start())?;
         self.read()?;
         Ok(rotation)
     }
 
-    /// Ends a rotation: the old generation is trusted no more, its key is removed, open tokens of it are revoked. The
-    /// caller has made sure that nobody waits, or wants it all the same.
+    /// Finishes a rotation: stops trusting the old generation, deletes its key and revokes its open tokens.
+    ///
+    /// This locks out the holders in [`Rotation::waiting`], which the caller should check first.
     ///
     /// # Errors
-    /// None runs, or the disk fails. When only the old key could not be removed, the error names it, and the rotation is
-    /// finished; once more removes it, as after a power cut at that moment.
+    /// No rotation is in progress, or disk I/O fails. If only deleting the old key fails, the error names the file and
+    /// the rotation is finished. Another call then deletes the key, as it does after a power cut at that point.
     pub fn rotation_finish(&self, now: SystemTime) -> Result<Rotation, AuthorityError> {
         let finished = self.transact(now, |draft| {
             let before = draft.generations();
@@ -451,29 +460,29 @@ impl Authority {
         match finished {
             Ok((rotation, before, after)) => {
                 self.read()?;
-                self.files.remove_gone(&before, &after)?;
+                self.files.remove_retired(&before, &after)?;
                 Ok(rotation)
             }
             Err(AuthorityError::NotRotating(only)) => {
-                self.files.remove_gone(&[only.saturating_sub(1)].into(), &[only].into())?;
+                self.files.remove_retired(&[only.saturating_sub(1)].into(), &[only].into())?;
                 Err(AuthorityError::NotRotating(only))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Takes in what a second holder of the key published: its revocations are added to ours, and a rotation that it
-    /// began or finished is followed. True when ours has changed and has to be published.
+    /// Merges another CA host's trust list: adds its revocations, and follows a rotation that it started or finished.
+    /// Returns whether the local list changed and must be published.
     ///
     /// # Errors
-    /// The list is not of this authority, there are too many revocations, or the disk fails.
+    /// The list is not from this CA, there are too many revocations, or disk I/O fails.
     pub fn merge(&self, seen: &SignedTrust, now: SystemTime) -> Result<bool, AuthorityError> {
         // A CA that is held merges the newest list when it resumes.
         self.follow(now, |draft| if draft.is_held { Ok(false) } else { draft.merge(seen, false) })
     }
 
-    /// Serves `trust.merge`: as [`Authority::merge`], but an older list adds only revocations. A member that replays one
-    /// cannot bring back an API key whose revocation is forgotten.
+    /// Serves `trust.merge`: like [`Authority::merge`], but an older list adds only revocations. Replaying one
+    /// therefore cannot reinstate an API key whose revocation was pruned.
     ///
     /// # Errors
     /// As [`Authority::merge`], or this CA is held.
@@ -484,7 +493,8 @@ impl Authority {
         })
     }
 
-    /// Makes a change that may follow another holder's rotation.
+    /// Runs a transaction that may follow another CA host's rotation, and then deletes the files of retired
+    /// generations.
     fn follow<T>(
         &self,
         now: SystemTime,
@@ -497,13 +507,13 @@ impl Authority {
         })?;
         if before != after {
             self.read()?;
-            self.files.remove_gone(&before, &after)?;
+            self.files.remove_retired(&before, &after)?;
         }
         Ok(value)
     }
 }
 
-/// Checks that a certificate can carry a name.
+/// Validates a name for use in a certificate.
 fn check_name(name: &str) -> Result<(), AuthorityError> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, ' ' | '.' | '_' | '-');
     if !name.trim().is_empty() && name.len() <= NAME_BYTES_MAX && name.chars().all(legal) {

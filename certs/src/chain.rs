@@ -1,4 +1,4 @@
-//! Certificates one behind the other: the holder's, then those that lead to an authority.
+//! Verification of certificate chains, which consist of a leaf followed by its intermediates.
 
 use std::time::SystemTime;
 
@@ -6,29 +6,29 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::{
     Trust, provider,
-    x509::{Facts, since_1970},
+    x509::{ParsedCertificate, since_1970},
 };
 
-/// Most certificates of one chain: the holder's, and one for each authority that a cluster can have, with
-/// room to grow.
+/// The maximum length of a chain: the leaf and one certificate for each CA that a cluster can have, plus headroom.
 pub(crate) const CHAIN_MAX: usize = 8;
 
-/// Whether a chain leads from its first certificate to a trusted authority. Whether it is valid now is not
-/// asked.
+/// Returns whether a client certificate chains to a trusted CA, regardless of the current time.
 ///
-/// Judged at a moment when all of it was valid, so that an expired identity is told from a foreign one.
-pub(crate) fn leads_to(trust: &Trust, chain: &[CertificateDer<'_>]) -> bool {
-    leads_to_for(trust, chain, webpki::KeyUsage::client_auth())
+/// The chain is verified at its latest `notBefore`, so that an expired identity can be distinguished from a foreign
+/// one.
+pub(crate) fn is_trusted_client(trust: &Trust, chain: &[CertificateDer<'_>]) -> bool {
+    is_trusted_for(trust, chain, webpki::KeyUsage::client_auth())
 }
 
-/// As [`leads_to`], of a certificate that is for serving.
-pub(crate) fn serves_under(trust: &Trust, chain: &[CertificateDer<'_>]) -> bool {
-    leads_to_for(trust, chain, webpki::KeyUsage::server_auth())
+/// Returns whether a server certificate chains to a trusted CA, regardless of the current time.
+pub(crate) fn is_trusted_server(trust: &Trust, chain: &[CertificateDer<'_>]) -> bool {
+    is_trusted_for(trust, chain, webpki::KeyUsage::server_auth())
 }
 
-fn leads_to_for(trust: &Trust, chain: &[CertificateDer<'_>], usage: webpki::KeyUsage) -> bool {
+fn is_trusted_for(trust: &Trust, chain: &[CertificateDer<'_>], usage: webpki::KeyUsage) -> bool {
     let Some((leaf, intermediates)) = chain.split_first() else { return false };
-    let begins = chain.iter().map(|one| Facts::of(one).map(|facts| facts.not_before).unwrap_or(0)).max();
+    let begins =
+        chain.iter().map(|one| ParsedCertificate::of(one).map(|parsed| parsed.not_before).unwrap_or(0)).max();
     let when = since_1970(begins.unwrap_or(0)).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let when = UnixTime::since_unix_epoch(when);
     let anchors: Vec<_> = trust

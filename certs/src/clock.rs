@@ -1,11 +1,10 @@
-//! The time by which certificates are judged: never before the last time that was known.
+//! The clock for certificate validation, which has the last known time as its lower bound.
 //!
-//! Boards without a battery start in 1970, and would take every certificate for one of long ago. The floor is the
-//! latest of the build's time and the last time that was kept on disk, and it goes on from there as long as the process
-//! runs.
+//! Boards without a battery boot in 1970, and would accept long-expired certificates. The *floor* is the later of the
+//! build time and the last time saved on disk, and it advances while the process runs.
 //!
-//! A clock can also be ahead, until a time server is heard, and a time that was kept then would outlast the mistake. So
-//! the floor, and the system's clock with it, give way to what most members agree on ([`Clock::correct`]).
+//! A clock can also be ahead until it reaches a time server, and a time saved meanwhile would outlast the error. So the
+//! time that most members agree on overrides both the floor and the system clock ([`Clock::correct`]).
 
 use std::{
     fs, io,
@@ -27,24 +26,24 @@ use crate::{
     x509::since_1970,
 };
 
-/// The file of the kept time: seconds since 1970, in decimal, twice. One flipped bit would else be a time far ahead, and
-/// every certificate over. Releases before this one wrote it once.
+/// The file with the saved time, in decimal seconds since 1970. The number is written twice, since a flipped bit could
+/// otherwise move the time far ahead and expire every certificate. Files of earlier releases contain it once.
 const FILE: &str = "clock";
 
-/// What a clock may be behind without being wrong: it is corrected in steps of less, and seconds are rounded.
+/// The tolerated clock skew. Routine clock adjustments and the rounding to seconds stay below it.
 pub const CLOCK_SLACK: Duration = Duration::from_secs(60);
 
-/// A clock with a floor. Cheap to clone, and to ask: no lock, no file.
+/// A wall clock with a lower bound, its *floor*. Cheap to clone and to read: neither takes a lock or does I/O.
 #[derive(Clone, Debug)]
 pub struct Clock(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The clock that may be wrong.
+    /// The system clock, which may be wrong.
     system: fn() -> SystemTime,
-    /// No earlier than this, in seconds since 1970, was it at `started`.
+    /// The earliest possible time at `started`, in seconds since 1970.
     floor: AtomicU64,
-    /// What it was at `started` by the clocks of others, where they contradict this machine's; 0 while none do.
+    /// The time at `started` according to other members, or 0 if they have not contradicted the local clock.
     corrected: AtomicU64,
     started: Instant,
 }
@@ -56,32 +55,32 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// The system's clock, not before this build.
+    /// Creates a clock that reads the system time, with the build time as its floor.
     #[must_use]
     pub fn system() -> Self {
         Self::reading(wall_clock)
     }
 
-    /// As [`Clock::system`], with another clock in the system's place: for tests and simulations.
+    /// Like [`Clock::system`], but with a custom time source, for tests and simulations.
     #[must_use]
     pub fn reading(system: fn() -> SystemTime) -> Self {
         let floor = AtomicU64::new(seconds(built_at()));
         Self(Arc::new(Inner { system, floor, corrected: AtomicU64::new(0), started: Instant::now() }))
     }
 
-    /// As [`Clock::system`], and not before the time kept in `directory` by [`Clock::keep`]. A damaged file
-    /// is told in the log and counts as none.
+    /// Like [`Clock::system`], but raises the floor to the time that [`Clock::keep`] saved in `directory`. A damaged
+    /// file is logged and ignored.
     #[must_use]
     pub fn kept_in(directory: &Path) -> Self {
         Self::system().not_before_kept_in(directory)
     }
 
-    /// The same clock, not before the time kept in `directory`, as with [`Clock::kept_in`].
+    /// Raises the floor to the time saved in `directory`, as [`Clock::kept_in`] does.
     #[must_use]
     pub fn not_before_kept_in(self, directory: &Path) -> Self {
         let path = directory.join(FILE);
         match read(&path) {
-            Ok(kept) => self.raise(kept),
+            Ok(saved) => self.raise(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(file = %path.display(), %error, "the saved time cannot be read and is \
@@ -91,43 +90,46 @@ impl Clock {
         self
     }
 
-    /// The time to judge by: that of [`Clock::correct`] while the system's clock contradicts it, else `max(system,
-    /// floor)`.
+    /// Returns the time for certificate validation.
+    ///
+    /// This is the time from [`Clock::correct`] while the system clock contradicts it, and otherwise
+    /// `max(system, floor)`.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         let system = (self.0.system)();
         match self.since_start(&self.0.corrected) {
-            Some(corrected) if apart(system, corrected) > CLOCK_SLACK => corrected,
-            // It was set right meanwhile.
+            Some(corrected) if abs_diff(system, corrected) > CLOCK_SLACK => corrected,
+            // The system clock has since been corrected.
             Some(_) => system,
             None => system.max(self.floor()),
         }
     }
 
-    /// What the system's clock says, right or wrong.
+    /// Returns the uncorrected system time.
     #[must_use]
     pub fn system_time(&self) -> SystemTime {
         (self.0.system)()
     }
 
-    /// Goes by the time of others, who say that it is `now`, for as long as the system's clock contradicts it. The
-    /// floor gives way, too. Never before this build: whoever says that has a clock that is certainly wrong.
+    /// Adopts `now`, the time according to other members, for as long as the system clock contradicts it.
+    ///
+    /// This also resets the floor. A time before the build is certainly wrong, and is raised to the build time.
     pub fn correct(&self, now: SystemTime) {
         let at_start = seconds(now.max(built_at())).saturating_sub(self.0.started.elapsed().as_secs());
         self.0.floor.store(at_start, Ordering::Relaxed);
         self.0.corrected.store(at_start, Ordering::Relaxed);
     }
 
-    /// How far the system's clock is behind the floor; `None` when it is not, or by less than
-    /// [`CLOCK_SLACK`].
+    /// Returns how far the system clock is behind the floor, or `None` if that is less than [`CLOCK_SLACK`].
     #[must_use]
     pub fn behind(&self) -> Option<Duration> {
         self.floor().duration_since((self.0.system)()).ok().filter(|behind| *behind >= CLOCK_SLACK)
     }
 
-    /// Keeps the present time as the floor of the next start. A time at or after `not_after`, the end of the
-    /// own certificate, is never kept: a clock that jumped into the future would otherwise lock this machine
-    /// out for ever.
+    /// Saves the current time as the floor for the next start.
+    ///
+    /// A time at or after `not_after`, the expiry of the local certificate, is never saved: a clock that jumped into
+    /// the future would otherwise lock this machine out permanently.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -139,15 +141,16 @@ impl Clock {
         disk::write_whole(&directory.join(FILE), text(seconds(now)).as_bytes(), PUBLIC_MODE)
     }
 
-    /// Learns that it is `at` or later: the start of the own certificate. It counts only while the system's clock is
-    /// certainly wrong, because it is before this build; else the authority's clock may have been ahead.
+    /// Raises the floor to `at`, the `notBefore` of the local certificate, if the system time is before the build.
+    ///
+    /// Only then is the system clock certainly wrong. Otherwise the CA's clock may have been ahead.
     pub fn learn(&self, at: SystemTime) {
         if (self.0.system)() < built_at() {
             self.raise(at);
         }
     }
 
-    /// It is at least `now`.
+    /// Raises the floor to at least `now`.
     fn raise(&self, now: SystemTime) {
         let at_start = seconds(now).saturating_sub(self.0.started.elapsed().as_secs());
         self.0.floor.fetch_max(at_start, Ordering::Relaxed);
@@ -157,32 +160,31 @@ impl Clock {
         since_1970(self.0.floor.load(Ordering::Relaxed)) + self.0.started.elapsed()
     }
 
-    /// What has become of a time at the start, if there is one.
+    /// Returns `at_start` plus the time since `started`, or `None` if it is unset.
     fn since_start(&self, at_start: &AtomicU64) -> Option<SystemTime> {
         let at_start = at_start.load(Ordering::Relaxed);
         (at_start != 0).then(|| since_1970(at_start) + self.0.started.elapsed())
     }
 }
 
-/// What rustls asks at every handshake, on both sides.
+/// Provides the time to rustls, on both sides of every handshake.
 impl TimeProvider for Clock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds(self.now()))))
     }
 }
 
-fn apart(left: SystemTime, right: SystemTime) -> Duration {
+fn abs_diff(left: SystemTime, right: SystemTime) -> Duration {
     left.duration_since(right).unwrap_or_else(|error| error.duration())
 }
 
-/// When this program was built; `build.rs` tells.
+/// The build time, as recorded by `build.rs`.
 pub(crate) fn built_at() -> SystemTime {
-    // Too large a number, from a build that was told nonsense, must not stop the clock.
+    // An absurdly large build timestamp must not break the clock.
     since_1970(env!("LINESIDE_BUILT_AT").parse().ok().filter(|at| *at <= LATEST).unwrap_or(0))
 }
 
-/// The latest moment that is believed, in seconds: the end of the year 9999, also X.509's. Later ones come
-/// from damage.
+/// The latest accepted time, in seconds: the end of the year 9999, as in X.509. Later values indicate corruption.
 const LATEST: u64 = 253_402_300_799;
 
 fn text(at: u64) -> String {
@@ -190,12 +192,12 @@ fn text(at: u64) -> String {
 }
 
 fn read(path: &Path) -> io::Result<SystemTime> {
-    let kept = fs::read_to_string(path)?;
-    let first = kept.split([' ', '\n']).next().and_then(|digits| digits.parse().ok());
-    // Exactly as it was written: half a number would be a time long ago, and a longer one would lock this
-    // machine out.
-    let whole = first.filter(|at: &u64| *at <= LATEST && (kept == text(*at) || kept == format!("{at}\n")));
-    whole.map(since_1970).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
+    let saved = fs::read_to_string(path)?;
+    let first = saved.split([' ', '\n']).next().and_then(|digits| digits.parse().ok());
+    // Require the exact format: a truncated number would be far in the past, and a longer one would lock this machine
+    // out.
+    let intact = first.filter(|at: &u64| *at <= LATEST && (saved == text(*at) || saved == format!("{at}\n")));
+    intact.map(since_1970).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
 }
 
 fn seconds(at: SystemTime) -> u64 {
@@ -220,9 +222,9 @@ mod tests {
         since_1970(LATEST)
     }
 
-    /// The two are the same but for the time that the test itself took.
+    /// Returns whether two times are equal, allowing for the test's run time.
     fn close(left: SystemTime, right: SystemTime) -> bool {
-        apart(left, right) < Duration::from_secs(30)
+        abs_diff(left, right) < Duration::from_secs(30)
     }
 
     #[test]
@@ -248,7 +250,7 @@ mod tests {
         Clock::reading(in_2100).keep(data.path(), never()).unwrap();
         let next = Clock::reading(in_1970).not_before_kept_in(data.path());
         assert!(close(next.now(), in_2100()), "{:?}", next.now());
-        // Keeping again never takes it back.
+        // Saving again does not lower the floor.
         next.keep(data.path(), never()).unwrap();
         assert!(in_2100() <= Clock::kept_in(data.path()).now());
     }
@@ -276,7 +278,7 @@ mod tests {
         assert!(close(clock.now(), in_2100() + 720 * HOUR));
         clock.correct(in_2100());
         assert!(close(clock.now(), in_2100()) && clock.behind().is_none());
-        // The system's clock jumps ahead, and is set right again.
+        // The system clock jumps ahead, and is corrected.
         MOVED.fetch_add(48 * 3600, Ordering::Relaxed);
         assert!(close(clock.now(), in_2100()));
         clock.keep(data.path(), never()).unwrap();
@@ -322,9 +324,9 @@ mod tests {
     #[test]
     fn one_flipped_bit_is_no_other_time() {
         let data = tempfile::tempdir().unwrap();
-        let whole = text(1_766_079_000);
-        for (at, bit) in (0..whole.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
-            let mut damaged = whole.clone().into_bytes();
+        let intact = text(1_766_079_000);
+        for (at, bit) in (0..intact.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            let mut damaged = intact.clone().into_bytes();
             damaged[at] ^= 1 << bit;
             fs::write(data.path().join(FILE), &damaged).unwrap();
             assert!(read(&data.path().join(FILE)).is_err(), "{:?}", String::from_utf8_lossy(&damaged));
@@ -341,8 +343,8 @@ mod tests {
     #[test]
     fn a_damaged_file_counts_as_none() {
         let data = tempfile::tempdir().unwrap();
-        let whole = text(seconds(in_2100()));
-        let mut damaged: Vec<String> = (0..whole.len()).map(|length| whole[..length].to_owned()).collect();
+        let intact = text(seconds(in_2100()));
+        let mut damaged: Vec<String> = (0..intact.len()).map(|length| intact[..length].to_owned()).collect();
         damaged.extend(
             ["x\n", "-5\n", "+5\n", "05\n", "253402300800\n", "99999999999999999999\n", "5\n5\n"]
                 .map(str::to_owned),
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     fn tls_is_told_the_same_time() {
-        let told = Clock::reading(in_2100).current_time().unwrap();
-        assert_eq!(told.as_secs(), seconds(in_2100()));
+        let tls_time = Clock::reading(in_2100).current_time().unwrap();
+        assert_eq!(tls_time.as_secs(), seconds(in_2100()));
     }
 }

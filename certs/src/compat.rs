@@ -6,12 +6,12 @@ use crate::AccessRole;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyRole {
-    /// Runs models, and sees which there are.
+    /// Lists and runs models.
     #[default]
     Client,
-    /// Uses the web UI. It neither admits a machine nor shuts one down.
+    /// Uses the web UI, but can neither admit a machine nor shut one down.
     Operator,
-    /// An operator who also adds and changes stations.
+    /// Has an operator's permissions, and also adds and changes stations.
     Engineer,
 }
 

@@ -1,4 +1,4 @@
-//! The identity that a running process shows and goes by; it can change while connections stand.
+//! The identity of a running process, which can change while connections are open.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::{Clock, Identity};
 
-/// A handle on the present identity, cheap to clone. Meshes that were made with it follow every change.
+/// A handle to the current identity, cheap to clone. Meshes that were created with it follow every change.
 #[derive(Clone)]
 pub struct Credentials(Arc<Inner>);
 
@@ -15,7 +15,7 @@ struct Inner {
     identity: ArcSwap<Identity>,
     clock: Clock,
     changed: watch::Sender<u64>,
-    /// Held for a change, so that of two at once none is lost.
+    /// Serialises changes, so that no concurrent update is lost.
     changing: Mutex<()>,
 }
 
@@ -26,7 +26,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Begins with this identity. The clock learns from it that its validity has begun.
+    /// Creates a handle to `identity`, and passes the start of its validity to [`Clock::learn`].
     #[must_use]
     pub fn new(identity: Arc<Identity>, clock: Clock) -> Self {
         clock.learn(identity.not_before());
@@ -36,39 +36,40 @@ impl Credentials {
         Self(Arc::new(Inner { identity, clock, changed, changing }))
     }
 
-    /// The identity now.
+    /// The current identity.
     #[must_use]
     pub fn identity(&self) -> Arc<Identity> {
         self.0.identity.load_full()
     }
 
-    /// The clock by which certificates are judged.
+    /// The clock for certificate validation.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.0.clock
     }
 
-    /// Puts a renewed certificate or a newer trust list in force: new connections use it at once, and those whose
-    /// peer is no longer trusted are closed.
+    /// Applies a renewed certificate or a newer trust list. New connections use it at once, and connections to peers
+    /// that are no longer trusted are closed.
     ///
     /// # Panics
-    /// It is another member's identity.
+    /// The new identity belongs to another member.
     pub fn replace(&self, identity: Arc<Identity>) {
         self.change(|_| Some(identity));
     }
 
-    /// As [`Credentials::replace`], with what is made of the identity in force; `None` leaves it. Nobody else changes it in
-    /// between: a renewed certificate and a newer trust list that come at the same moment both last. `make` must not
-    /// come back here.
+    /// Atomically replaces the identity with the result of `make`, unless that is `None`.
+    ///
+    /// Unlike with [`Credentials::replace`], a concurrent renewal and trust list update are both preserved. `make` runs
+    /// under a lock, and must not change these credentials itself.
     ///
     /// # Panics
-    /// It is another member's identity.
+    /// The new identity belongs to another member.
     pub fn change(&self, make: impl FnOnce(&Identity) -> Option<Arc<Identity>>) {
-        let _one_at_a_time = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let present = self.identity();
-        let Some(identity) = make(&present) else { return };
+        let _guard = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.identity();
+        let Some(identity) = make(&current) else { return };
         assert_eq!(
-            (present.cluster(), present.node()),
+            (current.cluster(), current.node()),
             (identity.cluster(), identity.node()),
             "the same member"
         );
@@ -77,7 +78,7 @@ impl Credentials {
         self.0.changed.send_modify(|count| *count += 1);
     }
 
-    /// Told at every change; the value counts them.
+    /// Subscribes to identity changes. The value counts them.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changed.subscribe()

@@ -7,8 +7,10 @@ use rustls::{
     crypto::{CryptoProvider, aws_lc_rs},
 };
 
-/// The one crypto provider: aws-lc-rs, with the post-quantum key exchange X25519MLKEM768 preferred and
-/// AES-128-GCM, the fastest where the processor has AES, first among the ciphers.
+/// Returns the shared aws-lc-rs crypto provider for TLS 1.3.
+///
+/// It prefers the post-quantum key exchange X25519MLKEM768, and AES-128-GCM, which is the fastest cipher on processors
+/// with AES instructions.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: std::sync::OnceLock<Arc<CryptoProvider>> = std::sync::OnceLock::new();
@@ -21,8 +23,10 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(provider)
 }
 
-/// The same provider for HTTPS, whose clients are not all as new as members are: with the suites of TLS 1.2 as well,
-/// where rustls is built with them. All of those have forward secrecy and authenticated encryption.
+/// Returns the crypto provider for HTTPS, which also supports older clients.
+///
+/// It adds the TLS 1.2 cipher suites, if rustls is built with them. All of them have forward secrecy and authenticated
+/// encryption.
 #[must_use]
 pub fn web_provider() -> Arc<CryptoProvider> {
     static PROVIDER: std::sync::OnceLock<Arc<CryptoProvider>> = std::sync::OnceLock::new();

@@ -1,7 +1,7 @@
-//! Reads a request for a certificate (PKCS #10): its public key and nothing else.
+//! Parses a certificate signing request (CSR, PKCS #10), of which only the public key is used.
 //!
-//! What else a request asks for (names, a lifetime, to be an authority) is the authority's to decide: whoever signs what
-//! he is asked for issues an authority to whoever asks for one. It is kept as a note for the audit log.
+//! The CA decides on names, lifetime and basic constraints: honouring the request would let any requester obtain a CA
+//! certificate. Requested extensions are only recorded in the audit log.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use lineside_wire::CSR_BYTES_MAX;
@@ -12,24 +12,24 @@ use x509_parser::{
     prelude::{FromDer, GeneralName, ParsedExtension},
 };
 
-/// What stands before the point in the SPKI of every P-256 key: algorithm, curve and lengths, all of them fixed.
+/// The fixed prefix of every P-256 SPKI, before the point: algorithm, curve and lengths.
 const SPKI_HEAD: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
     0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
-/// An uncompressed point: its marker and two coordinates.
+/// The length of an uncompressed point: a marker and two coordinates.
 const POINT_BYTES: usize = 65;
-/// Wishes of a request that are told in the audit log: enough to see what somebody tried.
-const WISHES_MAX: usize = 8;
-/// Longest text of one of them, in characters.
-const WISH_CHARS_MAX: usize = 80;
+/// How many requested extensions and names are audited, which is enough to show what was attempted.
+const EXTENSIONS_MAX: usize = 8;
+/// The maximum length of the description of an extension or a parse error, in characters.
+const DESCRIPTION_CHARS_MAX: usize = 80;
 
 /// A public key, ECDSA on P-256.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PublicKey(Vec<u8>);
 
 impl PublicKey {
-    /// As it stands in certificates: SubjectPublicKeyInfo, DER.
+    /// Encodes the key as a DER `SubjectPublicKeyInfo`, as in certificates.
     pub(crate) fn spki(&self) -> Vec<u8> {
         [&SPKI_HEAD, &self.0[..]].concat()
     }
@@ -45,49 +45,50 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// A request whose sender has shown that the private key is his.
+/// A CSR whose signature proves possession of the private key.
 #[derive(Debug)]
 pub(crate) struct Csr {
     /// The key to certify.
     pub(crate) key: PublicKey,
-    /// What it asks for besides and does not get, for people.
-    pub(crate) wishes: Vec<String>,
+    /// Human-readable descriptions of the requested extensions, none of which is granted.
+    pub(crate) extensions: Vec<String>,
 }
 
-/// Why bytes are no request that can be used.
+/// The reason why a certificate signing request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// It is not looked at.
+    /// The request exceeds the size limit, and was not parsed.
     #[error("it has {0} bytes, but the limit is {CSR_BYTES_MAX}")]
     TooLong(usize),
-    /// It is no PKCS #10.
+    /// The request is not valid PKCS #10.
     #[error("it is not a certificate request (PKCS #10, DER): {0}")]
     Unreadable(String),
-    /// A key of another kind.
+    /// The key is not ECDSA on P-256.
     #[error("its key is not ECDSA on P-256, the only supported type")]
     OtherKey,
-    /// Its sender does not have the private key, or it was changed on its way.
+    /// The signature is invalid: the sender lacks the private key, or the request was modified in transit.
     #[error(
         "its own signature (ECDSA with SHA-256) is wrong: it was changed, or made without the private key"
     )]
     Signature,
 }
 
-/// Reads a request as the authority does, and gives the key that it would certify: SubjectPublicKeyInfo, DER.
+/// Validates a certificate signing request as the CA does, and returns its key as a DER `SubjectPublicKeyInfo`.
 ///
 /// # Errors
-/// The authority would not sign it.
+/// The CA would reject the request.
 pub fn key_of_request(der: &[u8]) -> Result<Vec<u8>, CsrError> {
     read(der).map(|csr| csr.key.spki())
 }
 
-/// Reads a request, all of it and nothing behind it.
+/// Parses and verifies a CSR. Rejects trailing bytes.
 pub(crate) fn read(der: &[u8]) -> Result<Csr, CsrError> {
     if der.len() > CSR_BYTES_MAX {
         return Err(CsrError::TooLong(der.len()));
     }
-    let (rest, request) = X509CertificationRequest::from_der(der)
-        .map_err(|error| CsrError::Unreadable(error.to_string().chars().take(WISH_CHARS_MAX).collect()))?;
+    let (rest, request) = X509CertificationRequest::from_der(der).map_err(|error| {
+        CsrError::Unreadable(error.to_string().chars().take(DESCRIPTION_CHARS_MAX).collect())
+    })?;
     if !rest.is_empty() {
         return Err(CsrError::Unreadable(format!("{} bytes follow it", rest.len())));
     }
@@ -101,29 +102,31 @@ pub(crate) fn read(der: &[u8]) -> Result<Csr, CsrError> {
     {
         return Err(CsrError::Signature);
     }
-    Ok(Csr { key: PublicKey(point.to_vec()), wishes: wishes(&request) })
+    Ok(Csr { key: PublicKey(point.to_vec()), extensions: extensions(&request) })
 }
 
-fn wishes(request: &X509CertificationRequest<'_>) -> Vec<String> {
-    let mut wishes = Vec::new();
+fn extensions(request: &X509CertificationRequest<'_>) -> Vec<String> {
+    let mut extensions = Vec::new();
     for extension in request.requested_extensions().into_iter().flatten() {
         match extension {
             ParsedExtension::SubjectAlternativeName(names) => {
-                wishes.extend(names.general_names.iter().map(|name| match name {
+                extensions.extend(names.general_names.iter().map(|name| match name {
                     GeneralName::URI(uri) => format!("URI {uri}"),
                     GeneralName::DNSName(dns) => format!("DNS {dns}"),
                     other => format!("{other:?}"),
                 }));
             }
-            ParsedExtension::BasicConstraints(constraints) => wishes.push(format!("CA:{}", constraints.ca)),
-            _ => wishes.push("another extension".to_owned()),
+            ParsedExtension::BasicConstraints(constraints) => {
+                extensions.push(format!("CA:{}", constraints.ca))
+            }
+            _ => extensions.push("another extension".to_owned()),
         }
-        if wishes.len() >= WISHES_MAX {
+        if extensions.len() >= EXTENSIONS_MAX {
             break;
         }
     }
-    wishes.truncate(WISHES_MAX);
-    wishes.iter().map(|wish| wish.chars().take(WISH_CHARS_MAX).collect()).collect()
+    extensions.truncate(EXTENSIONS_MAX);
+    extensions.iter().map(|description| description.chars().take(DESCRIPTION_CHARS_MAX).collect()).collect()
 }
 
 #[cfg(test)]
@@ -141,7 +144,7 @@ mod tests {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = read(&request(&key)).unwrap();
         assert_eq!(csr.key.spki(), key.subject_public_key_info());
-        assert!(csr.wishes.is_empty(), "{:?}", csr.wishes);
+        assert!(csr.extensions.is_empty(), "{:?}", csr.extensions);
     }
 
     #[test]
@@ -161,14 +164,14 @@ mod tests {
     fn no_changed_byte_brings_in_another_key_and_none_panics() {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let good = request(&key);
-        let honest = read(&good).unwrap();
+        let original = read(&good).unwrap();
         for at in 0..good.len() {
             for flip in [0x01, 0x80, 0xff] {
                 let mut bytes = good.clone();
                 bytes[at] ^= flip;
-                // What the signature does not cover, such as the outermost tag, may be read with leniency.
-                let same =
-                    read(&bytes).map_or(true, |csr| csr.key == honest.key && csr.wishes == honest.wishes);
+                // Bytes that the signature does not cover, such as the outermost tag, may be parsed leniently.
+                let same = read(&bytes)
+                    .map_or(true, |csr| csr.key == original.key && csr.extensions == original.extensions);
                 assert!(same, "byte {at} was changed and something else was read");
             }
             assert!(read(&good[..at]).is_err());

@@ -1,8 +1,8 @@
-//! Bytes as text in our JSON files.
+//! Text encodings of bytes, for this crate's JSON files.
 
 use std::fmt::Write as _;
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lower-case hexadecimal.
 pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
         let _never_fails = write!(text, "{byte:02x}");
@@ -10,7 +10,7 @@ pub(crate) fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes of a hexadecimal text, in either case.
+/// Decodes hexadecimal in upper or lower case.
 pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
     let byte = |pair: &[u32]| u8::try_from(pair[0] << 4 | pair[1]).ok();

@@ -1,28 +1,27 @@
-//! Why an identity cannot be used: what, why, what to do.
+//! Identity errors. Each message states the problem, its cause and the remedy.
 
 use std::{io, path::PathBuf, time::SystemTime};
 
 use crate::{AuthorityError, PeerIdentityError, disk::Unsafe, x509::readable};
 
-/// Why an identity cannot be used. What was on disk is unchanged.
+/// The reason why an identity cannot be used. Existing files are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// There is none.
+    /// The directory contains no identity.
     #[error(
         "{} holds no identity: run `lineside token create` on the CA host, and paste the join command here \
          (`lineside up --join TOKEN`)",
         .0.display()
     )]
     Missing(PathBuf),
-    /// A part of it is not there.
+    /// One of the identity's files is missing.
     #[error(
         "{} is missing: an identity is cert.pem, key.pem and ca.pem; restore all of them from one backup, or \
          move the directory away and join again with a token from `lineside token create`",
         .0.display()
     )]
     Incomplete(PathBuf),
-    /// The cluster's authority is here, and no identity: a first start that was cut off, or a directory that
-    /// was lost.
+    /// The cluster's CA exists, but the identity does not: the first start was interrupted, or a directory was lost.
     #[error(
         "{} holds a cluster's CA but there is no identity in {}: create one on this machine (`lineside certs \
          request`, `certs sign` and `certs install`); or, if the cluster was only just created, remove the \
@@ -31,21 +30,21 @@ pub enum IdentityError {
         identity.display()
     )]
     AuthorityOnly {
-        /// The directory of the authority.
+        /// The CA's directory.
         authority: PathBuf,
-        /// The directory of the identity that is not there.
+        /// The directory of the missing identity.
         identity: PathBuf,
     },
-    /// There is one already.
+    /// The directory already contains an identity.
     #[error("{} already holds an identity; it is never replaced (name another directory, or move it away)", .0.display())]
     Exists(PathBuf),
-    /// A renewed certificate is of another member than the one that is there.
+    /// The renewed certificate and the stored identity belong to different members.
     #[error(
         "the identity in {} and the renewed certificate belong to different members; it was not changed",
         .0.display()
     )]
     OtherMember(PathBuf),
-    /// Others can read the key or look into the directory.
+    /// Other users can read the key or access the directory.
     #[error(transparent)]
     Unsafe(#[from] Unsafe),
     /// A file cannot be read or written.
@@ -53,7 +52,7 @@ pub enum IdentityError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A file is damaged.
@@ -61,26 +60,26 @@ pub enum IdentityError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is damaged.
+        /// A description of the damage.
         reason: String,
-        /// What to do about it.
+        /// The suggested remedy.
         fix: &'static str,
     },
-    /// Key and certificate are of different identities.
+    /// The private key does not match the certificate.
     #[error(
         "{} and the key beside it do not belong together: restore both from one backup, or move them away \
          and join again with a token from `lineside token create`",
         .0.display()
     )]
     KeyMismatch(PathBuf),
-    /// The certificate was signed by another authority than the one beside it.
+    /// The certificate was not signed by the CA that is stored with it.
     #[error(
         "{} was not signed by the CA beside it (ca.pem): they belong to different clusters; restore the whole \
          directory of one identity",
         .0.display()
     )]
     ForeignAuthority(PathBuf),
-    /// The authority was rotated, and this member missed all of it.
+    /// The certificate's CA was retired by a rotation that this member missed.
     #[error(
         "{} was signed by the CA g{generation}, which is no longer trusted since the CA was rotated: move \
          the directory away and join again with a token from `lineside token create`",
@@ -89,10 +88,10 @@ pub enum IdentityError {
     Retired {
         /// The certificate.
         path: PathBuf,
-        /// Which authority signed it.
+        /// The CA generation that signed the certificate.
         generation: u32,
     },
-    /// The certificate names no member.
+    /// The certificate does not identify a member.
     #[error(
         "{}: {error}; move it away and join with a token from `lineside token create`, or have one signed \
          (`lineside certs sign`)",
@@ -101,10 +100,10 @@ pub enum IdentityError {
     NoMember {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the certificate.
         error: PeerIdentityError,
     },
-    /// The certificate's time is over.
+    /// The certificate has expired.
     #[error(
         "the certificate of {name:?} expired on {} (this machine's clock says {}): a CA host renews it for a \
          running member within certs.renew_expired_within; otherwise set the clock, or join again with a \
@@ -115,12 +114,12 @@ pub enum IdentityError {
     Expired {
         /// The holder's name.
         name: String,
-        /// When it ended.
+        /// The expiry time.
         since: SystemTime,
-        /// What the clock says.
+        /// The current time, by the local clock.
         now: SystemTime,
     },
-    /// The cluster took the certificate back.
+    /// The certificate was revoked.
     #[error(
         "the certificate of {name:?} was revoked: the cluster rejects this machine; if that was a mistake, \
          move the identity away and join again with a token from `lineside token create`"
@@ -129,28 +128,28 @@ pub enum IdentityError {
         /// The holder's name.
         name: String,
     },
-    /// There is a request for a certificate already.
+    /// The directory already contains a certificate request.
     #[error(
         "{} holds a request already: have that one signed (`lineside certs sign`), or remove it to make another",
         .0.display()
     )]
     RequestExists(PathBuf),
-    /// There is no request for a certificate.
+    /// A file of the certificate request is missing.
     #[error(
         "{} is missing: install the signed certificate where the request was made (`lineside certs request`)",
         .0.display()
     )]
     RequestMissing(PathBuf),
-    /// The cluster could not be made.
+    /// The cluster could not be created.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
 }
 
 impl IdentityError {
-    /// What to do about a file that nothing can replace.
+    /// The remedy for a damaged file that cannot be recreated.
     pub(crate) const RESTORE: &str = "restore it from a backup, or move the directory away and join again \
         with a token from `lineside token create`";
-    /// What to do about a trust list.
-    pub(crate) const FETCHED_ANEW: &str =
+    /// The remedy for a damaged trust list.
+    pub(crate) const REFETCH: &str =
         "restore it, or remove it: this member then fetches it again from the others";
 }

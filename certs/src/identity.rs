@@ -1,4 +1,4 @@
-//! Who this process is: certificate, key and whom it trusts, from a directory.
+//! The identity of this process: its certificate, private key and trust list, loaded from a directory.
 
 #[cfg(test)]
 mod cuts;
@@ -19,29 +19,29 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use zeroize::Zeroizing;
 
-use self::files::{AUTHORITY, CERTIFICATE, KEY, Lock, SEED, TRUST, file, read, read_if_there, read_secret};
+use self::files::{AUTHORITY, CERTIFICATE, KEY, Lock, SEED, TRUST, file, read, read_if_exists, read_secret};
 use crate::{
     Authority, IdentityError, Issued, Lifetimes, PeerIdentity, Renewal, Subject, Trust, TrustDecision,
-    chain::{CHAIN_MAX, leads_to},
+    chain::{CHAIN_MAX, is_trusted_client},
     disk,
     peer::holder,
     pem,
-    x509::{Facts, since_1970},
+    x509::{ParsedCertificate, since_1970},
 };
 
-/// The directory of the authority, below a data directory.
+/// The subdirectory of a data directory that contains the CA.
 pub const AUTHORITY_DIRECTORY: &str = "ca";
-/// The directory of the own identity, below a data directory.
+/// The subdirectory of a data directory that contains the local identity.
 pub const IDENTITY_DIRECTORY: &str = "identity";
 
-/// A certificate, its key, and whom it trusts.
+/// A certificate with its private key and trust list.
 #[derive(Clone)]
 pub struct Identity {
     holder: PeerIdentity,
     not_before: SystemTime,
     certified: Arc<CertifiedKey>,
     trust: Trust,
-    /// What [`Identity::derive_secret`] derives from: of the first key, also when it was renewed since.
+    /// The input of [`Identity::derive_secret`]. It is derived from the first key, and survives renewals.
     seed: Zeroizing<[u8; 32]>,
 }
 
@@ -52,63 +52,62 @@ impl std::fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Loads the identity in `directory`. A renewal that was cut off there is finished or cleared up.
+    /// Loads the identity in `directory`, after completing or rolling back an interrupted renewal.
     ///
-    /// An expired one is loaded too, so that it can be shown and renewed; ask [`Identity::check_validity`]
+    /// An expired identity is loaded too, so that it can be displayed and renewed. Call [`Identity::check_validity`]
     /// before using it.
     ///
     /// # Errors
-    /// A file is missing, not private, damaged, or does not belong to the others.
+    /// A file is missing, not private, damaged, or does not match the others.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
-        if !files::are_there(directory)? {
+        if !files::any_exists(directory)? {
             return Err(IdentityError::Missing(directory.to_owned()));
         }
         disk::check_directory(directory)?;
-        files::settle(directory)?;
+        files::recover(directory)?;
         let _lock = Lock::shared(directory)?;
         Self::load_locked(directory)
     }
 
     fn load_locked(directory: &Path) -> Result<Self, IdentityError> {
-        let places = Places::below(directory);
-        // The key first: one that others can read is the worst that can be wrong.
-        read_secret(&places.key)?;
-        let certificates = read(&places.certificate)?;
-        let parts = Parts {
-            key: files::fitting_key(directory, &certificates)?,
-            authorities: Places::certificates(&places.authority, &read(&places.authority)?)?,
-            chain: Places::certificates(&places.certificate, &certificates)?,
-            trust: read_if_there(&places.trust)?.map(|bytes| files::trust_from_bytes(&bytes)),
+        let paths = Paths::in_directory(directory);
+        // Check the key first: a key that other users can read is the most serious problem.
+        read_secret(&paths.key)?;
+        let certificates = read(&paths.certificate)?;
+        let components = Components {
+            key: files::matching_key(directory, &certificates)?,
+            authorities: Paths::certificates(&paths.authority, &read(&paths.authority)?)?,
+            chain: Paths::certificates(&paths.certificate, &certificates)?,
+            trust: read_if_exists(&paths.trust)?.map(|bytes| files::trust_from_bytes(&bytes)),
             seed: read_seed(directory)?,
         };
-        Self::assemble(&places, parts)
+        Self::assemble(&paths, components)
     }
 
-    /// An identity that is on no disk.
+    /// Creates an identity in memory from an issued certificate.
     ///
     /// # Errors
     /// As [`Identity::load`].
     pub fn of(issued: &Issued) -> Result<Self, IdentityError> {
-        let places = Places::below(Path::new(""));
-        let parts = Parts {
+        let paths = Paths::in_directory(Path::new(""));
+        let components = Components {
             key: Zeroizing::new(issued.key.as_bytes().to_vec()),
-            authorities: Places::certificates(&places.authority, issued.authority.as_bytes())?,
-            chain: Places::certificates(&places.certificate, issued.certificate.as_bytes())?,
+            authorities: Paths::certificates(&paths.authority, issued.authority.as_bytes())?,
+            chain: Paths::certificates(&paths.certificate, issued.certificate.as_bytes())?,
             trust: issued.trust.clone().map(Ok),
             seed: None,
         };
-        Self::assemble(&places, parts)
+        Self::assemble(&paths, components)
     }
 
-    /// Loads an identity from a pair of files: the certificate, with the authorities' behind it, and the key.
+    /// Loads an identity from two files: the certificate followed by the CA certificates, and the key.
     ///
-    /// In the authorities' place there can be a trust list, as in the answer that `lineside certs sign`
-    /// writes.
+    /// A trust list can replace the CA certificates, as in the output of `lineside certs sign`.
     ///
     /// # Errors
     /// As [`Identity::load`].
     pub fn load_pair(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
-        let places = Places {
+        let paths = Paths {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
             authority: certificate.to_owned(),
@@ -123,8 +122,8 @@ impl Identity {
             match &block.label[..] {
                 pem::CERTIFICATE => {
                     let one = CertificateDer::from(block.bytes);
-                    let facts = Facts::of(&one).map_err(|error| damaged(certificate, error))?;
-                    let group = if facts.is_authority && facts.is_self_issued {
+                    let parsed = ParsedCertificate::of(&one).map_err(|error| damaged(certificate, error))?;
+                    let group = if parsed.is_authority && parsed.is_self_issued {
                         &mut authorities
                     } else {
                         &mut chain
@@ -135,19 +134,19 @@ impl Identity {
                 _ => {}
             }
         }
-        Self::assemble(&places, Parts { key, chain, authorities, trust, seed: None })
+        Self::assemble(&paths, Components { key, chain, authorities, trust, seed: None })
     }
 
-    fn assemble(places: &Places, parts: Parts) -> Result<Self, IdentityError> {
-        let at = &places.certificate;
-        let leaf = parts.chain.first().ok_or_else(|| damaged(at, "it holds no member certificate"))?;
-        if parts.chain.len() > CHAIN_MAX {
+    fn assemble(paths: &Paths, components: Components) -> Result<Self, IdentityError> {
+        let at = &paths.certificate;
+        let leaf = components.chain.first().ok_or_else(|| damaged(at, "it holds no member certificate"))?;
+        if components.chain.len() > CHAIN_MAX {
             return Err(damaged(at, format!("it holds more than {CHAIN_MAX} certificates")));
         }
-        let facts = Facts::of(leaf).map_err(|error| damaged(at, error))?;
-        let holder = holder(&facts).map_err(|error| IdentityError::NoMember { path: at.clone(), error })?;
-        let trust = places.trust(holder.cluster, parts.authorities, parts.trust)?;
-        if !leads_to(&trust, &parts.chain) {
+        let parsed = ParsedCertificate::of(leaf).map_err(|error| damaged(at, error))?;
+        let holder = holder(&parsed).map_err(|error| IdentityError::NoMember { path: at.clone(), error })?;
+        let trust = paths.trust(holder.cluster, components.authorities, components.trust)?;
+        if !is_trusted_client(&trust, &components.chain) {
             let path = at.clone();
             let generation = holder.generation;
             return match trust.judge(&holder) {
@@ -155,20 +154,22 @@ impl Identity {
                 TrustDecision::Trusted | TrustDecision::Revoked => Err(IdentityError::ForeignAuthority(path)),
             };
         }
-        let key = PrivateKeyDer::from_pem_slice(&parts.key).map_err(|error| damaged(&places.key, error))?;
-        let seed = parts.seed.unwrap_or_else(|| seed_of(&key));
-        let certified = files::certify(parts.chain, key).map_err(|error| damaged(&places.key, error))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(&components.key).map_err(|error| damaged(&paths.key, error))?;
+        let seed = components.seed.unwrap_or_else(|| seed_of(&key));
+        let certified = files::certify(components.chain, key).map_err(|error| damaged(&paths.key, error))?;
         let certified = certified.ok_or_else(|| IdentityError::KeyMismatch(at.clone()))?;
-        Ok(Self { holder, not_before: since_1970(facts.not_before), certified, trust, seed })
+        Ok(Self { holder, not_before: since_1970(parsed.not_before), certified, trust, seed })
     }
 
-    /// Writes an issued certificate as an identity directory. An identity that is there is never replaced, and after a
-    /// power cut there is none or a whole one.
+    /// Writes an issued certificate as an identity directory.
+    ///
+    /// An existing identity is never replaced, and a power cut leaves either a complete identity or none.
     ///
     /// # Errors
-    /// There is one already, even a part of one, or the files cannot be written.
+    /// An identity already exists, even an incomplete one, or the files cannot be written.
     pub fn store(directory: &Path, issued: &Issued) -> Result<(), IdentityError> {
-        if files::are_there(directory)? {
+        if files::any_exists(directory)? {
             return Err(IdentityError::Exists(directory.to_owned()));
         }
         if disk::is_there(directory).map_err(file(directory))? {
@@ -185,7 +186,7 @@ impl Identity {
             (_, Some(error)) => return Err(error),
             (Err(error), None) => return Err(file(directory)(error)),
             (Ok(true), None) => return Ok(()),
-            // The directory has something in it, or cannot be replaced, as where a disk is mounted: file by file then.
+            // The directory is not empty or cannot be replaced (a mount point, for example), so write file by file.
             (Ok(false), None) => {}
         }
         disk::make_private_subdirectory(directory).map_err(file(directory))?;
@@ -193,59 +194,59 @@ impl Identity {
         files::fill(directory, issued)
     }
 
-    /// Writes a renewed certificate over the identity in `directory`, which must be of the same cluster, role
-    /// and node: also after a power cut at any moment the directory holds the old identity or the new one,
-    /// whole.
+    /// Replaces the identity in `directory` with a renewed one of the same cluster, role and node.
+    ///
+    /// A power cut at any point leaves either the old or the new identity intact.
     ///
     /// # Errors
-    /// It is another member's, or the files cannot be written.
+    /// The certificate belongs to another member, or the files cannot be written.
     pub fn store_renewed(directory: &Path, issued: &Issued) -> Result<(), IdentityError> {
         disk::check_directory(directory)?;
-        files::settle(directory)?;
+        files::recover(directory)?;
         let renewed = Self::of(issued)?;
         let _lock = Lock::exclusive(directory)?;
-        let (present, seed) = Self::present(directory)?;
-        if present != renewed.member() {
+        let (stored_member, seed) = Self::stored_member(directory)?;
+        if stored_member != renewed.member() {
             return Err(IdentityError::OtherMember(directory.to_owned()));
         }
-        files::take(directory, &files::renewal(directory, &seed, issued, &renewed)?)
+        files::apply(directory, &files::renewal(directory, &seed, issued, &renewed)?)
     }
 
-    /// Whose identity lies in `directory`, and its seed. Whom it trusts is not looked at: that may have
-    /// changed since, and a renewal mends it.
-    fn present(directory: &Path) -> Result<(Member, Zeroizing<[u8; 32]>), IdentityError> {
-        let places = Places::below(directory);
-        let path = &places.certificate;
-        let certificates = read(&places.certificate)?;
-        let chain = Places::certificates(path, &certificates)?;
-        let facts = Facts::of(&chain[0]).map_err(|error| damaged(path, error))?;
-        let holder = holder(&facts).map_err(|error| IdentityError::NoMember { path: path.clone(), error })?;
-        let key = files::fitting_key(directory, &certificates)?;
-        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| damaged(&places.key, error))?;
+    /// Returns the owner and the seed of the identity in `directory`. The trust list is not checked: it may no longer
+    /// trust the certificate, which a renewal repairs.
+    fn stored_member(directory: &Path) -> Result<(Member, Zeroizing<[u8; 32]>), IdentityError> {
+        let paths = Paths::in_directory(directory);
+        let path = &paths.certificate;
+        let certificates = read(&paths.certificate)?;
+        let chain = Paths::certificates(path, &certificates)?;
+        let parsed = ParsedCertificate::of(&chain[0]).map_err(|error| damaged(path, error))?;
+        let holder =
+            holder(&parsed).map_err(|error| IdentityError::NoMember { path: path.clone(), error })?;
+        let key = files::matching_key(directory, &certificates)?;
+        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| damaged(&paths.key, error))?;
         let seed = read_seed(directory)?.unwrap_or_else(|| seed_of(&key));
         Ok(((holder.cluster, holder.role, holder.node), seed))
     }
 
-    /// Writes a newer trust list beside the identity in `directory`. One that is not newer than what is there
-    /// changes nothing, and neither does [`Trust::bare`], which is no list.
+    /// Stores a newer trust list with the identity in `directory`.
+    ///
+    /// Does nothing if the stored list is at least as new, or if `trust` comes from [`Trust::bare`] and so has no list.
     ///
     /// # Errors
     /// The files cannot be written.
     pub fn store_trust(directory: &Path, trust: &Trust) -> Result<(), IdentityError> {
         let _lock = Lock::exclusive(directory)?;
-        files::take(directory, &files::new_trust(directory, trust))
+        files::apply(directory, &files::new_trust(directory, trust))
     }
 
-    /// Loads the identity below a data directory; in an empty one, makes a cluster with this as its first
-    /// member.
+    /// Loads the identity in a data directory. If the directory is empty, creates a cluster and its first member.
     ///
-    /// The second value says whether a cluster was made. With `may_create` false nothing is ever made. As
-    /// with [`Identity::load`], an expired identity is loaded.
+    /// Also returns whether a cluster was created, which requires `may_create`. As with [`Identity::load`], an expired
+    /// identity is loaded.
     ///
     /// # Errors
-    /// As [`Identity::load`] and [`Authority::create`]: what is there but damaged or not whole is an error,
-    /// never replaced by a new identity. The data directory has to be private, too; an empty one of our own
-    /// is made so.
+    /// As [`Identity::load`] and [`Authority::create`]. A damaged or incomplete identity is an error, and is never
+    /// replaced. The data directory must be private too. An empty one that the current user owns is made private.
     pub fn ensure(
         data: &Path,
         name: &str,
@@ -256,7 +257,7 @@ impl Identity {
         Self::ensure_with(data, name, role, may_create, Lifetimes::default(), now)
     }
 
-    /// As [`Identity::ensure`], with these lifetimes from the first certificate on.
+    /// Like [`Identity::ensure`], but applies `lifetimes` to the first certificate.
     ///
     /// # Errors
     /// As [`Identity::ensure`].
@@ -278,7 +279,7 @@ impl Identity {
             Err(IdentityError::Missing(_)) if may_create => {}
             result => return result.map(|identity| (identity, false)),
         }
-        if Authority::is_there(&authority)? {
+        if Authority::exists(&authority)? {
             return Err(IdentityError::AuthorityOnly { authority, identity });
         }
         let authority = Authority::create(&authority, name, now)?.with_lifetimes(lifetimes);
@@ -287,11 +288,12 @@ impl Identity {
         Self::load(&identity).map(|identity| (identity, true))
     }
 
-    /// Says whether the certificate is valid now: peers refuse it otherwise. That it has not begun is no reason: the
-    /// authority's clock was ahead when it signed, or this machine's is behind.
+    /// Checks that peers would accept the certificate at `now`.
+    ///
+    /// A certificate that is not yet valid passes: the CA's clock was ahead when it signed, or the local one is behind.
     ///
     /// # Errors
-    /// It has ended or was revoked, or this machine's clock is wrong.
+    /// The certificate has expired or was revoked, or the local clock is wrong.
     pub fn check_validity(&self, now: SystemTime) -> Result<(), IdentityError> {
         let name = || self.holder.name.clone();
         if self.trust.judge(&self.holder) == TrustDecision::Revoked {
@@ -303,43 +305,43 @@ impl Identity {
         }
     }
 
-    /// The same identity going by another trust list.
+    /// Returns a copy of this identity with another trust list.
     #[must_use]
     pub fn with_trust(&self, trust: Trust) -> Self {
         Self { trust, ..self.clone() }
     }
 
-    /// The cluster.
+    /// The cluster id.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.holder.cluster
     }
 
-    /// The id.
+    /// The node id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.holder.node
     }
 
-    /// What the certificate allows.
+    /// The role that the certificate grants.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.holder.role
     }
 
-    /// The name for people.
+    /// The display name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.holder.name
     }
 
-    /// Who the certificate says this is, with its serial number and generation.
+    /// The certificate's holder, serial number and CA generation.
     #[must_use]
     pub const fn holder(&self) -> &PeerIdentity {
         &self.holder
     }
 
-    /// Whom this identity trusts.
+    /// The CAs and revocations that peers are verified against.
     #[must_use]
     pub const fn trust(&self) -> &Trust {
         &self.trust
@@ -351,26 +353,26 @@ impl Identity {
         self.not_before
     }
 
-    /// When the certificate ends.
+    /// The certificate's expiry time.
     #[must_use]
     pub const fn not_after(&self) -> SystemTime {
         self.holder.not_after
     }
 
-    /// Time until the certificate ends; `None` when it has ended.
+    /// Returns the time until the certificate expires, or `None` if it has expired.
     #[must_use]
     pub fn expires_in(&self, now: SystemTime) -> Option<Duration> {
         self.not_after().duration_since(now).ok().filter(|left| !left.is_zero())
     }
 
-    /// When to renew the certificate.
+    /// The certificate's renewal schedule.
     #[must_use]
     pub const fn renewal(&self) -> Renewal {
         Renewal { not_before: self.not_before, not_after: self.holder.not_after }
     }
 
-    /// 32 secret bytes for one purpose: the same at every start of the same identity, and after its renewals
-    /// where it lies in a directory.
+    /// Derives a 32-byte secret for `purpose`. It is stable across restarts, and across renewals if the identity is
+    /// stored in a directory.
     #[must_use]
     pub fn derive_secret(&self, purpose: &str) -> [u8; 32] {
         derive(&self.seed[..], purpose.as_bytes())
@@ -380,35 +382,34 @@ impl Identity {
         Arc::clone(&self.certified)
     }
 
-    /// What a renewal does not change.
     pub(crate) const fn member(&self) -> Member {
         (self.holder.cluster, self.holder.role, self.holder.node)
     }
 }
 
-/// Whose an identity is, whichever certificate it has at the time.
+/// The owner of an identity, which stays the same across renewals.
 pub(crate) type Member = (ClusterId, Role, NodeId);
 
-/// What an identity is made of.
-struct Parts {
+/// The components of an identity, before validation.
+struct Components {
     key: Zeroizing<Vec<u8>>,
     chain: Vec<CertificateDer<'static>>,
     authorities: Vec<CertificateDer<'static>>,
-    /// The list, if there is one, or why it cannot be read.
+    /// The trust list, if any, or its parse error.
     trust: Option<Result<SignedTrust, String>>,
     seed: Option<Zeroizing<[u8; 32]>>,
 }
 
-/// Where the parts came from, to name the one that is wrong.
-struct Places {
+/// The paths of an identity's files, for error messages.
+struct Paths {
     certificate: PathBuf,
     key: PathBuf,
     authority: PathBuf,
     trust: PathBuf,
 }
 
-impl Places {
-    fn below(directory: &Path) -> Self {
+impl Paths {
+    fn in_directory(directory: &Path) -> Self {
         let [certificate, key, authority, trust] =
             [CERTIFICATE, KEY, AUTHORITY, TRUST].map(|name| directory.join(name));
         Self { certificate, key, authority, trust }
@@ -418,14 +419,14 @@ impl Places {
         pem::read_certificates(text).map_err(|error| damaged(path, error))
     }
 
-    /// Whom the identity of this cluster's member trusts: the list rules where there is one.
+    /// Builds the [`Trust`] for a member of `cluster`. A trust list takes precedence over the CA certificates.
     fn trust(
         &self,
         cluster: ClusterId,
         authorities: Vec<CertificateDer<'static>>,
         list: Option<Result<SignedTrust, String>>,
     ) -> Result<Trust, IdentityError> {
-        // A pair of files with a list needs none beside it.
+        // A certificate file that includes a trust list needs no CA certificates.
         let bare = if authorities.is_empty() && list.is_some() {
             None
         } else {
@@ -436,7 +437,7 @@ impl Places {
         }
         let unusable = |reason: String| {
             let path = self.trust.clone();
-            let fix = IdentityError::FETCHED_ANEW;
+            let fix = IdentityError::REFETCH;
             IdentityError::Damaged { path, reason, fix }
         };
         match (list, bare) {
@@ -459,8 +460,8 @@ fn damaged(path: &Path, reason: impl std::fmt::Display) -> IdentityError {
     IdentityError::Damaged { path: path.to_owned(), reason: reason.to_string(), fix: IdentityError::RESTORE }
 }
 
-/// The seed that a renewal kept, if there was one. A damaged one is as good as none: the next is derived from the key, and
-/// after this start peers once take some seconds longer to find this member.
+/// Reads the seed that a renewal saved, if any. A damaged seed counts as missing: a new one is derived from the key,
+/// and peers take a few seconds longer to find this member after this one start.
 fn read_seed(directory: &Path) -> Result<Option<Zeroizing<[u8; 32]>>, IdentityError> {
     let path = directory.join(SEED);
     if !disk::is_there(&path).map_err(file(&path))? {

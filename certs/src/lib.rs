@@ -1,35 +1,38 @@
-//! Who a peer is, and how one becomes it.
+//! Identities, the cluster's certificate authority (CA), and TLS configuration.
 //!
-//! A cluster is its authority; a member is a certificate that the authority signed, with exactly one URI
-//! name. Every connection between members is mutual TLS 1.3. A member is dialled by a DNS name that holds its
-//! id, so that stock verification proves who answers: nothing here verifies certificates by itself. What a
-//! role may call is the table in [`roles`], and what is not in it is denied.
+//! A cluster is defined by its CA. A member holds a certificate that the CA signed, with exactly one URI name. Every
+//! connection between members uses mutual TLS 1.3. A member is dialled by a DNS name that contains its id, so standard
+//! verification authenticates it, and this crate implements no path validation of its own. The table in [`roles`] lists
+//! the methods that each role may call, and everything else is denied.
+//!
+//! A *CA host* is a member that has the CA's key. Each *rotation* of that key starts a new *generation* of the CA. The
+//! *trust list* is a signed document with the trusted generations, the revocations and the API keys.
 //!
 //! ```text
 //!  DATA/ca/ca-g1.key ──signs──► DATA/ca/ca-g1.pem     CN=<cluster> CA g1, only for *.<cluster id>.lineside.internal
-//!        │                                             and private names of HTTPS
-//!        │      └──────signs──► trust list            authorities, revocations, a number that only grows
+//!        │                                             and private HTTPS names
+//!        │      └──────signs──► trust list            CAs, revocations, an increasing number
 //!        └─────────────signs──► DATA/identity/cert.pem   + key.pem + ca.pem + trust.bin
 //!                               URI  spiffe://<cluster id>/<node | gateway | client | admin>/<node id>
 //!                               DNS  <node id>.<cluster id>.lineside.internal
 //!                               DNS  member.<cluster id>.lineside.internal      (node, gateway)
-//!                               for  dialling, and being dialled                (node, gateway)
+//!                               EKU  clientAuth; also serverAuth                (node, gateway)
 //! ```
 //!
-//! | step | home |
+//! | Topic | Start at |
 //! |---|---|
-//! | what is on disk: whole, private, never replaced | [`disk`], [`Authority`], [`Identity`] |
-//! | becoming a member: by one line, or by files on a stick | [`Token`], [`CertificateRequest`] |
-//! | being no member, and yet known: clients over HTTP | [`WholeApiKey`] |
-//! | staying one: when to renew, and by which clock | [`Renewal`], [`Clock`] |
-//! | whom the cluster trusts, and whom no longer | [`Trust`] |
-//! | what a running process goes by, and its changes | [`Credentials`] |
-//! | how a connection is made | [`server_config`], [`client_config`] |
-//! | who is at the other end | [`peer_identity`] |
-//! | what that one may call | [`roles::may`] |
-//! | what HTTPS is served with, under which names | [`WebCertificate`], [`WebName`] |
-//! | who wrote pushed settings | [`Identity::sign_revision`], [`Trust::verify_revision`] |
-//! | why a handshake was refused | [`Refusal`] |
+//! | Storage: atomic, private, never overwritten by a new identity | [`disk`], [`Authority`], [`Identity`] |
+//! | Enrolment, with a token or offline with files | [`Token`], [`CertificateRequest`] |
+//! | API keys for HTTP clients | [`WholeApiKey`] |
+//! | The renewal schedule and its clock | [`Renewal`], [`Clock`] |
+//! | Trusted CAs and revocations | [`Trust`] |
+//! | Updating the identity of a running process | [`Credentials`] |
+//! | TLS configuration | [`server_config`], [`client_config`] |
+//! | Identifying a peer | [`peer_identity`] |
+//! | Authorising a call | [`roles::may`] |
+//! | HTTPS certificates and their names | [`WebCertificate`], [`WebName`] |
+//! | Signatures of pushed settings | [`Identity::sign_revision`], [`Trust::verify_revision`] |
+//! | Handshake errors | [`Refusal`] |
 //!
 //! ```
 //! use std::time::SystemTime;
@@ -65,23 +68,24 @@
 //!
 //! # Limits
 //!
-//! * The authority lasts ten years, a member two weeks, a client a month, an admin a day; see [`Lifetimes`].
-//!   Members renew before half of their time is over, so the authority may be off for a week.
-//! * Peers check the end of a member's certificate, never that of the authority's; a member's is therefore
-//!   never issued to outlast it.
-//! * A trust list is only as new as what has reached a machine: one that is cut off from all others still
-//!   trusts whom they have revoked since, until the revoked certificate ends.
-//! * A client's handshake is done before the server has looked at its certificate: a peer is up only when it
-//!   has answered a call.
-//! * Of two first starts at once in one directory one makes the cluster; the other is told that there is one.
-//! * Peers look at the end of a certificate and not at its begin: an authority whose clock was ahead for a moment shuts
-//!   nobody out.
-//! * A time that was wrong by days, within the life of the own certificate, and was kept is believed until the right
-//!   time has caught up with it, or most other members contradict it.
-//! * Files are kept private by their permission bits, and changed under `flock`: for Unix only, and where a
-//!   file system has no locks, one process at a time.
+//! * The CA certificate is valid for ten years. By default a member's lasts two weeks, a client's a month and an
+//!   admin's a day: see [`Lifetimes`]. Members renew in the first half of that time, so the CA may be offline for a
+//!   week.
+//! * Peers check the expiry of a member's certificate, but not of the CA's. So no certificate is issued to outlast its
+//!   CA.
+//! * A revocation takes effect on a machine only when the trust list reaches it. An isolated machine accepts a revoked
+//!   certificate until it expires.
+//! * A client completes its handshake before the server has verified the client's certificate, so a peer is up only
+//!   once it has responded to a call.
+//! * If two processes initialise the same directory at once, one creates the cluster and the other gets an error.
+//! * Peers check a certificate's `notAfter` but not its `notBefore`, so a CA whose clock was briefly ahead locks no
+//!   member out.
+//! * A saved time that is days ahead, but within the validity of the local certificate, is used until the system clock
+//!   catches up or most other members contradict it.
+//! * Files are protected by permission bits and `flock`, so only Unix is supported. On a file system without locks,
+//!   only one process may use an identity at a time, and a CA cannot make changes.
 //!
-//! This crate knows no socket and no model.
+//! **Invariant:** this crate opens no socket and loads no model.
 
 mod access_role;
 mod api_key;
@@ -130,7 +134,7 @@ pub use crypto::{provider, web_provider};
 pub use csr::{CsrError, key_of_request};
 pub use error::IdentityError;
 pub use identity::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
-/// The files of all this.
+/// Atomic writes and permission checks, which this crate uses for its files.
 pub use lineside_disk as disk;
 pub use names::{parse_member_uri, server_name_of, server_name_of_any_member};
 pub use passphrase::{DataKey, PassphraseFileError, SealError, read_passphrase};

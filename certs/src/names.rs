@@ -1,27 +1,27 @@
-//! How clusters and members are called in certificates: one spelling each.
+//! The canonical names of clusters and members in certificates.
 
 use lineside_wire::{ClusterId, NodeId, Role};
 
 use crate::PeerIdentityError;
 
-/// The name under which a member is dialled when its id is known: stock verification then proves the id.
+/// Returns the server name for dialling a member whose id is known. Standard verification then authenticates the id.
 #[must_use]
 pub fn server_name_of(node: NodeId, cluster: ClusterId) -> String {
     format!("{node}.{}", cluster_domain(cluster))
 }
 
-/// The name under which a seed is dialled, whose id is not known yet: every node and gateway has it.
+/// Returns the server name for dialling a seed, whose id is not yet known. Every node and gateway has this name.
 ///
-/// Whoever answers is then read from its certificate with [`peer_identity`](crate::peer_identity).
+/// Use [`peer_identity`](crate::peer_identity) to identify the peer after the handshake.
 #[must_use]
 pub fn server_name_of_any_member(cluster: ClusterId) -> String {
     format!("member.{}", cluster_domain(cluster))
 }
 
-/// Reads a member's name, `spiffe://<cluster id>/<role>/<node id>`: exactly one spelling is taken.
+/// Parses a member's URI name, `spiffe://<cluster id>/<role>/<node id>`. Accepts only the canonical form.
 ///
 /// # Errors
-/// Anything else: upper case, another scheme or role, something in front or behind.
+/// The URI has any other form: upper case, another scheme or role, or leading or trailing characters.
 pub fn parse_member_uri(uri: &str) -> Result<(ClusterId, Role, NodeId), PeerIdentityError> {
     let parsed = (|| {
         let mut parts = uri.strip_prefix("spiffe://")?.split('/');
@@ -33,36 +33,35 @@ pub fn parse_member_uri(uri: &str) -> Result<(ClusterId, Role, NodeId), PeerIden
     parsed.ok_or_else(|| PeerIdentityError::NotAMember(uri.chars().take(120).collect()))
 }
 
-/// The name of a member in its certificate.
+/// The URI name in a member's certificate.
 pub(crate) fn member_uri(cluster: ClusterId, role: Role, node: NodeId) -> String {
     format!("{}/{role}/{node}", cluster_uri(cluster))
 }
 
-/// The name of a cluster in its authority's certificate.
+/// The URI name in a CA certificate.
 pub(crate) fn cluster_uri(cluster: ClusterId) -> String {
     format!("spiffe://{cluster}")
 }
 
-/// Reads the name of a cluster.
 pub(crate) fn parse_cluster_uri(uri: &str) -> Option<ClusterId> {
     uri.strip_prefix("spiffe://")?.parse().ok()
 }
 
-/// The common name of an authority: `<cluster> CA g1`.
+/// The common name of a CA: `<cluster> CA g1`.
 pub(crate) fn authority_name(cluster_name: &str, generation: u32) -> String {
-    // X.509 has room for 64 characters in a common name.
+    // X.509 limits a common name to 64 characters.
     let ending = format!(" CA g{generation}");
     let shown: String = cluster_name.chars().take(64 - ending.len()).collect();
     shown + &ending
 }
 
-/// The generation in an authority's common name.
+/// Parses the generation from a CA's common name.
 pub(crate) fn generation_of(authority_name: &str) -> Option<u32> {
     let (_, number) = authority_name.rsplit_once(" CA g")?;
     number.parse().ok().filter(|generation: &u32| *generation != 0 && generation.to_string() == number)
 }
 
-/// The DNS name under which all members of a cluster lie. Its authority can sign for no other.
+/// The DNS domain of a cluster's members. Name constraints keep its CA from signing for another cluster's domain.
 pub(crate) fn cluster_domain(cluster: ClusterId) -> String {
     format!("{cluster}.lineside.internal")
 }

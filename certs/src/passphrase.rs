@@ -1,7 +1,7 @@
-//! A key under a passphrase: what lies on the disk is worth nothing to whoever takes the disk.
+//! Encrypts a key with a passphrase, so that a stolen disk does not reveal it.
 //!
-//! Argon2id (RFC 9106) makes a key of the passphrase, AES-256-GCM seals with it. Every file has its own salt, so a key is
-//! used for one message only.
+//! Argon2id (RFC 9106) derives an AES-256-GCM key from the passphrase. Every file has its own salt, so each derived key
+//! encrypts only one message.
 
 mod data_key;
 mod file;
@@ -17,32 +17,33 @@ use crate::encoding::base64;
 pub use data_key::DataKey;
 pub use file::{PassphraseFileError, read_passphrase};
 
-/// Shortest passphrase, in characters. Each guess costs an attacker [`MEMORY_KIB`]; below eight even that is soon done.
+/// The minimum length of a passphrase, in characters. A shorter one is soon brute-forced, even at [`MEMORY_KIB`] per
+/// guess.
 pub(crate) const CHARACTERS_MIN: usize = 8;
 
-/// What every file says first: what it is, and the layout of the rest.
+/// The format identifier and version at the start of every sealed file.
 const FORMAT: &str = "lineside sealed key 1";
-/// The same without the number.
-const FORMAT_OF_ALL: &str = "lineside sealed key ";
-/// Memory that one guess takes: the second of RFC 9106's recommendations, which also a board with 512 MiB has.
+/// [`FORMAT`] without the version.
+const FORMAT_PREFIX: &str = "lineside sealed key ";
+/// The Argon2 memory cost. This is the second recommendation of RFC 9106, which also suits a board with 512 MiB.
 const MEMORY_KIB: u32 = 64 * 1024;
-/// Passes over it.
+/// The Argon2 time cost.
 const PASSES: u32 = 3;
-/// Most memory that a file can make us take: a damaged number must not take the machine down, not even a small one.
+/// The highest memory cost accepted from a file, so that a corrupt value cannot exhaust even a small machine.
 const MEMORY_KIB_MAX: u32 = 4 * MEMORY_KIB;
-/// Most passes that a file can make us do.
+/// The highest time cost accepted from a file.
 const PASSES_MAX: u32 = 4 * PASSES;
 
 /// Why a sealed key cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// It is not what was written.
+    /// The sealed key is malformed.
     #[error("{0}")]
     Damaged(String),
-    /// A later release sealed it.
+    /// A newer release sealed the key.
     #[error("it was sealed by a newer release")]
     Newer,
-    /// Another passphrase sealed it (or a byte was changed: the two cannot be told apart).
+    /// The passphrase is wrong, or the data was modified. The two cases are indistinguishable.
     #[error("the passphrase is wrong")]
     Wrong,
 }
@@ -66,14 +67,16 @@ pub(crate) fn is_sealed(content: &str) -> bool {
     content.trim_start().starts_with('{')
 }
 
-/// Seals a secret text.
+/// Encrypts `secret`, and returns the contents of its file.
 pub(crate) fn seal(secret: &str, passphrase: &str) -> String {
     let salt: [u8; 16] = rand::rng().random();
     let key = derive(passphrase, &salt, MEMORY_KIB, PASSES).expect("our own settings are possible");
-    // As long as it becomes: growing would leave a copy of the secret behind.
+    // Allocate the final size, since a reallocation would leave a copy of the secret behind.
     let mut sealed = Vec::with_capacity(secret.len() + AES_256_GCM.tag_len());
     sealed.extend_from_slice(secret.as_bytes());
-    let nonce = key.seal_in_place_append_tag(bound(MEMORY_KIB, PASSES), &mut sealed).expect("a key is short");
+    let nonce = key
+        .seal_in_place_append_tag(associated_data(MEMORY_KIB, PASSES), &mut sealed)
+        .expect("a key is short");
     let file = SealedKey {
         format: FORMAT.to_owned(),
         memory_kib: MEMORY_KIB,
@@ -85,10 +88,10 @@ pub(crate) fn seal(secret: &str, passphrase: &str) -> String {
     serde_json::to_string_pretty(&file).expect("text and numbers can be written") + "\n"
 }
 
-/// Reads a secret that [`seal`] sealed.
+/// Decrypts the output of [`seal`].
 pub(crate) fn open(content: &str, passphrase: &str) -> Result<Zeroizing<String>, SealError> {
     match open_exactly(content, passphrase) {
-        // Earlier releases took a file's byte order mark for a part of its passphrase.
+        // Earlier releases include a file's byte order mark in the passphrase.
         Err(SealError::Wrong) => open_exactly(content, &Zeroizing::new(["\u{feff}", passphrase].concat())),
         opened => opened,
     }
@@ -113,21 +116,21 @@ fn open_exactly(content: &str, passphrase: &str) -> Result<Zeroizing<String>, Se
         .ok_or_else(|| damaged("its cost or its salt is invalid"))?;
     let mut sealed = Zeroizing::new(file.sealed);
     let opened = key
-        .open_in_place(Nonce::from(&nonce), bound(file.memory_kib, file.passes), &mut sealed)
+        .open_in_place(Nonce::from(&nonce), associated_data(file.memory_kib, file.passes), &mut sealed)
         .map_err(|_| SealError::Wrong)?;
     let text = std::str::from_utf8(opened).map_err(|_| damaged("it holds no text"))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-/// Whether a later release sealed it: the rest may have any form then.
+/// Returns whether the file has a newer format version, in which case its other fields may have any form.
 fn is_newer(content: &str) -> bool {
     let file = serde_json::from_str::<serde_json::Value>(content).unwrap_or_default();
-    let layout = file["format"].as_str().and_then(|format| format.strip_prefix(FORMAT_OF_ALL)?.parse().ok());
+    let layout = file["format"].as_str().and_then(|format| format.strip_prefix(FORMAT_PREFIX)?.parse().ok());
     layout.is_some_and(|layout: u32| layout > 1)
 }
 
-/// What is sealed is bound to how it was sealed.
-fn bound(memory_kib: u32, passes: u32) -> Aad<String> {
+/// Binds the ciphertext to its format and key derivation parameters.
+fn associated_data(memory_kib: u32, passes: u32) -> Aad<String> {
     Aad::from(format!("{FORMAT} argon2id {memory_kib} {passes}"))
 }
 

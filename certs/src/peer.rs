@@ -1,4 +1,4 @@
-//! Who a certificate says its holder is.
+//! The identity that a certificate asserts.
 
 use std::time::SystemTime;
 
@@ -7,45 +7,44 @@ use rustls_pki_types::CertificateDer;
 
 use crate::{
     names::{generation_of, parse_member_uri},
-    x509::{Facts, PeerIdentityError, since_1970},
+    x509::{ParsedCertificate, PeerIdentityError, since_1970},
 };
 
-/// The holder of a certificate: proven when it comes from a completed handshake.
+/// The holder of a certificate. It is authenticated if the certificate comes from a completed handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// Its cluster.
+    /// The holder's cluster.
     pub cluster: ClusterId,
-    /// Its id.
+    /// The holder's node id.
     pub node: NodeId,
-    /// What it may be.
+    /// The holder's role.
     pub role: Role,
-    /// Its name for people. Unique by custom only: never decide by it.
+    /// The holder's display name. It is unique only by convention, so never base a decision on it.
     pub name: String,
-    /// When its certificate ends.
+    /// The certificate's expiry time.
     pub not_after: SystemTime,
-    /// Its certificate's serial number, lower-case hexadecimal.
+    /// The certificate's serial number, in lower-case hexadecimal.
     pub serial: String,
-    /// Generation of the authority that signed it, as the issuer's name says; 0 when that says none.
+    /// The CA generation in the issuer's name, or 0 if the name has none.
     pub generation: u32,
 }
 
-/// Reads who the holder of a chain's leaf is. Says nothing about who signed it: the handshake has checked
-/// that.
+/// Extracts the holder from a chain's leaf certificate. Does not verify the chain, which is the handshake's task.
 ///
 /// # Errors
-/// The certificate names no member.
+/// The certificate does not identify a member.
 pub fn peer_identity(chain: &[CertificateDer<'_>]) -> Result<PeerIdentity, PeerIdentityError> {
     let leaf = chain.first().ok_or(PeerIdentityError::NoCertificate)?;
-    holder(&Facts::of(leaf)?)
+    holder(&ParsedCertificate::of(leaf)?)
 }
 
-/// As [`peer_identity`], of a certificate that has been read already.
-pub(crate) fn holder(facts: &Facts) -> Result<PeerIdentity, PeerIdentityError> {
-    let (cluster, role, node) = parse_member_uri(facts.only_uri()?)?;
-    let not_after = since_1970(facts.not_after);
-    let generation = generation_of(&facts.issuer).unwrap_or(0);
-    let name = facts.subject.clone();
-    let serial = facts.serial.clone();
+/// Extracts the holder from a parsed certificate.
+pub(crate) fn holder(parsed: &ParsedCertificate) -> Result<PeerIdentity, PeerIdentityError> {
+    let (cluster, role, node) = parse_member_uri(parsed.only_uri()?)?;
+    let not_after = since_1970(parsed.not_after);
+    let generation = generation_of(&parsed.issuer).unwrap_or(0);
+    let name = parsed.subject.clone();
+    let serial = parsed.serial.clone();
     Ok(PeerIdentity { cluster, node, role, name, not_after, serial, generation })
 }
 
@@ -57,7 +56,7 @@ mod tests {
 
     const URI: &str = "spiffe://c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1/node/dededededededededededededededede";
 
-    /// A certificate that nobody issued, with these URI names.
+    /// Creates a self-signed certificate with these URI names.
     fn certificate(uris: &[&str]) -> CertificateDer<'static> {
         let mut params = CertificateParams::new(["press.example".to_owned()]).unwrap();
         params.subject_alt_names.extend(uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())));

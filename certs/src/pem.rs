@@ -1,4 +1,4 @@
-//! PEM, strictly: a file that lost its end, or a part in its middle, is no shorter file but a damaged one.
+//! Strict PEM parsing: a truncated or incomplete block is an error, and is never skipped.
 
 use std::{fmt::Write as _, str};
 
@@ -7,22 +7,20 @@ use rustls_pki_types::CertificateDer;
 
 /// The label of a certificate.
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
-/// The label of a request for one.
+/// The label of a certificate signing request.
 pub(crate) const REQUEST: &str = "CERTIFICATE REQUEST";
 /// The label of a trust list with its signatures, in MessagePack.
 pub(crate) const TRUST: &str = "LINESIDE TRUST";
 
-/// Characters of a line, as RFC 7468 wants it.
+/// The line length that RFC 7468 requires.
 const LINE: usize = 64;
 
-/// One block.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Block {
     pub(crate) label: String,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Why a text is no PEM.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidPem {
     #[error("it is not UTF-8 text")]
@@ -41,7 +39,7 @@ pub(crate) enum InvalidPem {
     OtherBlock(String),
 }
 
-/// Writes one block.
+/// Encodes one PEM block.
 pub(crate) fn write(label: &str, bytes: &[u8]) -> String {
     let base64 = STANDARD.encode(bytes);
     let mut text = format!("-----BEGIN {label}-----\n");
@@ -52,13 +50,12 @@ pub(crate) fn write(label: &str, bytes: &[u8]) -> String {
     text + &format!("-----END {label}-----\n")
 }
 
-/// Writes certificates, one behind the other.
+/// Encodes certificates as consecutive PEM blocks.
 pub(crate) fn certificates<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>) -> String {
     chain.into_iter().map(|certificate| write(CERTIFICATE, certificate)).collect()
 }
 
-/// Reads all blocks. What stands between them is for people, as long as it does not begin with a dash: a line
-/// that does is the rest of a block that was cut off.
+/// Parses all blocks. Text between them is ignored, except that a line with a leading dash indicates a truncated block.
 pub(crate) fn read(text: &[u8]) -> Result<Vec<Block>, InvalidPem> {
     let text = str::from_utf8(text).map_err(|_| InvalidPem::NotText)?;
     let mut blocks = Vec::new();
@@ -89,7 +86,7 @@ pub(crate) fn read(text: &[u8]) -> Result<Vec<Block>, InvalidPem> {
     }
 }
 
-/// Reads a text that holds certificates, at least one, and nothing else.
+/// Parses one or more certificates, and rejects any other block.
 pub(crate) fn read_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
     let blocks = read(text)?;
     if let Some(other) = blocks.iter().find(|block| block.label != CERTIFICATE) {
@@ -125,7 +122,7 @@ mod tests {
         let first = write(CERTIFICATE, &[7; 100]).len();
         for length in 0..whole.len() {
             let read = read_certificates(&whole.as_bytes()[..length]);
-            // Between the two nothing is missing that this could know of; the last line break is no loss.
+            // Truncation between the blocks is undetectable, and the final line break is optional.
             let looks_whole = length == first || length == first - 1 || length == whole.len() - 1;
             assert_eq!(read.is_ok(), looks_whole, "cut at {length}: {read:?}");
         }

@@ -1,39 +1,38 @@
-//! When a certificate is renewed, and when people hear that it was not. Pure: chance and time come from
-//! outside.
+//! The schedule of certificate renewals and expiry alarms. The caller supplies the time and the randomness.
 //!
 //! ```text
 //!  begins ──────────── 40 % ── 50 % ─────────────── 75 % ──── 90 % ── ends
-//!                        └ renewed ┘   tried again   warning   error
+//!                        └ renewed ┘     retried     warning   error
 //! ```
 
 use std::time::{Duration, SystemTime};
 
-/// The part of the validity after which renewal can begin. With two weeks, the authority may be off for one.
+/// The start of the renewal window, as a fraction of the validity. Two-week certificates tolerate a CA outage of one
+/// week.
 const EARLIEST: f64 = 0.4;
-/// The part of the validity after which it has begun at the latest. Between the two chance decides: machines
-/// that were enrolled in one afternoon do not all ask in one minute.
+/// The end of the renewal window. Jitter within the window keeps machines that enrolled together from renewing at once.
 const LATEST: f64 = 0.5;
 
-/// A try that failed is repeated this often in a validity: every hour of two weeks.
-const TRIES: u32 = 336;
-/// How far two tries' distance differs from that, either way.
+/// The number of retry intervals in a validity period: hourly for two weeks.
+const RETRIES_PER_VALIDITY: u32 = 336;
+/// The jitter of the retry interval, as a fraction in either direction.
 const RETRY_SPREAD: f64 = 0.1;
-/// Shortest time between two tries, however short certificates live.
+/// The minimum retry interval, however short the validity.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
-/// After a rotation of the authority renewals are spread over this part of the validity,
+/// After a CA rotation, renewals are spread over the validity divided by this.
 const ROTATION_SHARE: u32 = 10;
-/// and over no longer than this: a person waits for it.
+/// The maximum renewal delay after a CA rotation, for which an operator is waiting.
 const ROTATION_MAX: Duration = Duration::from_secs(600);
 
-/// The part that is left when people are warned.
+/// The remaining fraction of the validity that triggers [`Alarm::Warn`].
 const WARN_LEFT: f64 = 0.25;
-/// The part that is left when somebody must act.
+/// The remaining fraction of the validity that triggers [`Alarm::Error`].
 const ERROR_LEFT: f64 = 0.1;
 
-/// When to renew a certificate. Pure.
+/// The renewal schedule of a certificate. Its methods are pure.
 ///
-/// `jitter` is a random number from 0 to 1; others are taken for the nearer of the two.
+/// Each `jitter` argument is a random number from 0 to 1, and is clamped to that range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// Start of validity.
@@ -42,47 +41,47 @@ pub struct Renewal {
     pub not_after: SystemTime,
 }
 
-/// How near a certificate's end is.
+/// How close a certificate is to expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Alarm {
     /// More than a quarter of the validity is left.
     None,
-    /// Less than a quarter of the validity is left: it should have been renewed long ago.
+    /// Less than a quarter of the validity is left: renewal is long overdue.
     Warn,
-    /// Less than a tenth is left: a person must act.
+    /// Less than a tenth of the validity is left: an operator must act.
     Error,
-    /// It has ended: peers refuse it.
+    /// The certificate has expired, and peers reject it.
     Expired,
 }
 
 impl Renewal {
-    /// From begin to end.
+    /// The length of the validity period.
     #[must_use]
     pub fn validity(&self) -> Duration {
         self.not_after.duration_since(self.not_before).unwrap_or_default()
     }
 
-    /// When to renew: after 40 to 50 % of the validity. Ask once for a certificate and keep to it.
+    /// Returns when to renew: after 40 to 50 % of the validity. Call this once per certificate and keep the result.
     #[must_use]
     pub fn due_at(&self, jitter: f64) -> SystemTime {
-        self.after(EARLIEST + (LATEST - EARLIEST) * within(jitter))
+        self.after(EARLIEST + (LATEST - EARLIEST) * clamp_jitter(jitter))
     }
 
-    /// How long to wait after a try that failed.
+    /// Returns the delay before retrying a failed renewal.
     #[must_use]
     pub fn retry_after(&self, jitter: f64) -> Duration {
-        let spread = 1.0 - RETRY_SPREAD + 2.0 * RETRY_SPREAD * within(jitter);
-        (self.validity() / TRIES).mul_f64(spread).max(RETRY_MIN)
+        let spread = 1.0 - RETRY_SPREAD + 2.0 * RETRY_SPREAD * clamp_jitter(jitter);
+        (self.validity() / RETRIES_PER_VALIDITY).mul_f64(spread).max(RETRY_MIN)
     }
 
-    /// How long to wait, at most, with renewing a certificate of an authority that signs no longer.
+    /// Returns the maximum delay before renewing a certificate whose CA is being retired.
     #[must_use]
     pub fn rotation_after(&self, jitter: f64) -> Duration {
-        (self.validity() / ROTATION_SHARE).min(ROTATION_MAX).mul_f64(within(jitter))
+        (self.validity() / ROTATION_SHARE).min(ROTATION_MAX).mul_f64(clamp_jitter(jitter))
     }
 
-    /// How near the end is.
+    /// Returns how close the certificate is to expiry.
     #[must_use]
     pub fn alarm(&self, now: SystemTime) -> Alarm {
         if self.not_after <= now {
@@ -101,8 +100,8 @@ impl Renewal {
     }
 }
 
-fn within(jitter: f64) -> f64 {
-    // Not `clamp`: what is no number would come through it.
+fn clamp_jitter(jitter: f64) -> f64 {
+    // `clamp` would let NaN through.
     if jitter >= 0.0 { jitter.min(1.0) } else { 0.0 }
 }
 
@@ -119,7 +118,7 @@ mod tests {
         Renewal { not_before, not_after: not_before + validity }
     }
 
-    /// The two differ by less than a second: parts of a day are no whole numbers for a machine.
+    /// Returns whether two durations differ by less than a second, to allow for floating-point error.
     fn about(left: Duration, right: Duration) -> bool {
         left.abs_diff(right) < Duration::from_secs(1)
     }
@@ -147,7 +146,7 @@ mod tests {
         assert!(
             about(renewal.retry_after(0.0), HOUR * 9 / 10) && about(renewal.retry_after(1.0), HOUR * 11 / 10)
         );
-        // Certificates of a test, that live for seconds.
+        // Certificates in tests may last only seconds.
         assert_eq!(of(20 * RETRY_MIN).retry_after(0.0), RETRY_MIN);
         assert_eq!(of(Duration::ZERO).retry_after(0.0), RETRY_MIN);
     }
@@ -168,7 +167,7 @@ mod tests {
         assert_eq!([91, 99].map(after), [Alarm::Error; 2]);
         assert_eq!([100, 1000].map(after), [Alarm::Expired; 2]);
         assert!(Alarm::None < Alarm::Warn && Alarm::Error < Alarm::Expired);
-        // A certificate that ends before it begins is over, and nothing panics.
+        // A certificate that expires before it becomes valid counts as expired, without a panic.
         let nonsense = Renewal { not_before: renewal.not_after, not_after: renewal.not_before };
         assert_eq!(nonsense.alarm(renewal.not_after), Alarm::Expired);
         assert_eq!(nonsense.due_at(0.5), nonsense.not_before);

@@ -8,9 +8,9 @@ use crate::x509::sha256;
 /// Label of the TLS exporter that the proof is bound to; its context is empty.
 pub const RENEW_EXPORTER_LABEL: &[u8] = b"EXPORTER-lineside-renew-v1";
 
-/// What a proof is about. Each part has a fixed length, and the text differs from that of every other signature of such
-/// a key: what is signed here is good for nothing else.
-pub(crate) fn proven(exporter: &[u8; 32], csr: &[u8]) -> Vec<u8> {
+/// Builds the message that a proof signs. Each field has a fixed length, and a unique prefix keeps the signature from
+/// being valid for any other purpose.
+pub(crate) fn proof_message(exporter: &[u8; 32], csr: &[u8]) -> Vec<u8> {
     [b"lineside renewal proof v1\0", &exporter[..], &sha256(csr)[..]].concat()
 }
 
@@ -19,8 +19,8 @@ pub(crate) fn replacement(by: NodeId) -> [u8; 32] {
     sha256(format!("lineside replacement v1\0{by}").as_bytes())
 }
 
-/// Whether the holder of this public key made the proof, for this connection and this request.
-pub(crate) fn is_proven(public_key: &[u8], params: &RenewExpiredParams, exporter: &[u8; 32]) -> bool {
+/// Returns whether the proof is valid for this public key, connection and CSR.
+pub(crate) fn is_valid_proof(public_key: &[u8], params: &RenewExpiredParams, exporter: &[u8; 32]) -> bool {
     let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, public_key);
-    key.verify(&proven(exporter, &params.csr), &params.proof).is_ok()
+    key.verify(&proof_message(exporter, &params.csr), &params.proof).is_ok()
 }

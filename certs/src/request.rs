@@ -1,4 +1,4 @@
-//! Asking for a certificate: the holder makes the key, the authority never sees it.
+//! Certificate requests. The requester generates the private key, which never reaches the CA.
 
 mod answer;
 pub(crate) mod expired;
@@ -21,12 +21,12 @@ use crate::{
     pem,
 };
 
-/// The key of a request that waits for its answer.
+/// The name of the file with the private key of a pending request.
 pub const REQUEST_KEY_FILE: &str = "request.key";
-/// The request itself: what is brought to the authority.
+/// The name of the file with a pending request, which is taken to the CA.
 pub const REQUEST_FILE: &str = "request.pem";
 
-/// A fresh key and the request (PKCS #10) for a certificate.
+/// A new private key and its certificate signing request (PKCS #10).
 pub struct CertificateRequest {
     pub(crate) key: Zeroizing<String>,
     pub(crate) csr: Vec<u8>,
@@ -39,33 +39,33 @@ impl std::fmt::Debug for CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Makes a key (ECDSA P-256) and a request for it.
+    /// Generates an ECDSA P-256 key and a request for it.
     ///
     /// # Panics
-    /// The system gives no random bytes.
+    /// The system's random number generator fails.
     #[must_use]
     pub fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("the system gives random bytes");
-        // No name and no wish: who the certificate is for is not the request's to say.
+        // The request has no subject or extensions, since the CA decides on both.
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let csr = params.serialize_request(&key).expect("a request without wishes can be written");
         Self { key: Zeroizing::new(key.serialize_pem()), csr: csr.der().to_vec() }
     }
 
-    /// The request, DER.
+    /// The request in DER.
     #[must_use]
     pub fn csr(&self) -> &[u8] {
         &self.csr
     }
 
-    /// The request, PEM: for a file that is brought to the authority.
+    /// The request in PEM, for a file that is taken to the CA.
     #[must_use]
     pub fn pem(&self) -> String {
         pem::write(pem::REQUEST, &self.csr)
     }
 
-    /// The params of `enrol.join`, with the proof for this connection.
+    /// Builds the params of `enrol.join`, with a proof that is bound to the connection's `exporter` value.
     #[must_use]
     pub fn join_params(&self, token: &Token, role: Role, name: &str, exporter: &[u8; 32]) -> JoinParams {
         JoinParams {
@@ -77,8 +77,8 @@ impl CertificateRequest {
         }
     }
 
-    /// The params of `enrol.renew`, with the proof by the key of the present identity for this connection. `None` when
-    /// that key is of another kind than the authority certifies.
+    /// Builds the params of `enrol.renew`, with a proof that the key of `present` signs for this connection. Returns
+    /// `None` if the CA does not certify keys of that type.
     #[must_use]
     pub fn renew_expired_params(
         &self,
@@ -88,32 +88,33 @@ impl CertificateRequest {
         expired::params(self, present, exporter)
     }
 
-    /// Makes an identity of the answer to `enrol.join` or `certs sign`.
+    /// Validates the response to `enrol.join` or `certs sign`, and combines it with the private key.
     ///
     /// # Errors
-    /// The certificate is not for this key, not signed by an authority of the trust list that came with it,
-    /// or that list was not signed by the authority that was expected (SHA-256 of its SPKI).
+    /// The certificate is for another key or is not signed by a CA in the accompanying trust list, or that list is not
+    /// signed by the `expected` CA (the SHA-256 of its SPKI).
     pub fn complete(&self, answer: &Enrolled, expected: Option<&[u8; 32]>) -> Result<Issued, EnrolError> {
         answer::complete(self, answer, expected)
     }
 
-    /// Makes the renewed form of an identity of the answer to `certs.renew` or `enrol.renew`: same cluster, role, node.
-    /// Of the two trust lists the newer one goes with it.
+    /// Validates the response to `certs.renew` or `enrol.renew`, and combines it with the private key.
+    ///
+    /// The result has the cluster, role and node of `present`, and the newer of the two trust lists.
     ///
     /// # Errors
-    /// As [`CertificateRequest::complete`], or the certificate is another member's, or ends before the
-    /// present one, unless that one was signed by a clock that was ahead.
+    /// As [`CertificateRequest::complete`], or the certificate belongs to another member or expires before the current
+    /// one. An earlier expiry is accepted if the CA's clock was ahead when it signed the current one.
     pub fn renew(&self, present: &Identity, answer: &Enrolled) -> Result<Issued, EnrolError> {
         answer::renew(self, present, answer)
     }
 
-    /// Keeps a request for `certs install` in `directory`: `request.key` and `request.pem`. One that is there
-    /// is never replaced.
+    /// Saves the request in `directory` as `request.key` and `request.pem`, for `certs install`. An existing request is
+    /// never replaced.
     ///
     /// # Errors
-    /// It cannot be written, or one is there.
+    /// The files cannot be written, or a request already exists.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
-        let [key, request] = places(directory);
+        let [key, request] = paths(directory);
         for path in [&key, &request] {
             if disk::is_there(path).map_err(files::file(path))? {
                 return Err(IdentityError::RequestExists(directory.to_owned()));
@@ -130,18 +131,18 @@ impl CertificateRequest {
         write(&key, &self.key, SECRET_MODE)?;
         let rest = write(&request, &self.pem(), PUBLIC_MODE);
         if rest.is_err() {
-            // As with an identity: half a request would refuse the next try.
-            let _not_there = fs::remove_file(&key);
+            // An incomplete request would block the next attempt.
+            let _may_be_missing = fs::remove_file(&key);
         }
         rest
     }
 
-    /// The request that [`CertificateRequest::store`] kept.
+    /// Loads the request that [`CertificateRequest::store`] saved.
     ///
     /// # Errors
-    /// It is not there, not whole, not private or damaged.
+    /// The request is missing, incomplete, not private or damaged.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
-        let [key_path, request_path] = places(directory);
+        let [key_path, request_path] = paths(directory);
         let damaged = |path: &Path, reason: String| {
             let fix = "remove request.key and request.pem, and make a new request (`lineside certs request`)";
             IdentityError::Damaged { path: path.to_owned(), reason, fix }
@@ -165,13 +166,12 @@ impl CertificateRequest {
         }
     }
 
-    /// Removes what [`CertificateRequest::store`] kept, once its answer is installed. That there is none is
-    /// no error.
+    /// Removes a saved request, once its certificate is installed. Succeeds if there is none.
     ///
     /// # Errors
-    /// It cannot be removed.
+    /// A file cannot be removed.
     pub fn remove(directory: &Path) -> Result<(), IdentityError> {
-        for path in places(directory) {
+        for path in paths(directory) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result.map_err(files::file(&path))?,
@@ -187,6 +187,6 @@ impl Default for CertificateRequest {
     }
 }
 
-fn places(directory: &Path) -> [PathBuf; 2] {
+fn paths(directory: &Path) -> [PathBuf; 2] {
     [REQUEST_KEY_FILE, REQUEST_FILE].map(|name| directory.join(name))
 }

@@ -1,7 +1,7 @@
-//! What each role may do: one table, and what is not in it is denied.
+//! The table of the methods that each role may call. Everything else is denied.
 //!
-//! `enrol.join` is not in it, and `lineside certs roles` does not show it: whoever calls that has no certificate, and hence
-//! no role. It is the one method of a protocol of its own, which has no other; between members there is no such method.
+//! `enrol.join` appears neither here nor in `lineside certs roles`, since its caller has no certificate and hence no
+//! role. It belongs to the separate join protocol, and is not served between members.
 
 use lineside_wire::{Role, gateway_method, method};
 
@@ -20,11 +20,11 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::MODELS_LIST, EVERYBODY),
     (method::MODELS_GET, EVERYBODY),
     (method::MODELS_STATISTICS, EVERYBODY),
-    // A gateway passes on what a caller with that right asked for; `lineside up` is a gateway whose role is node.
+    // A gateway forwards these for authorised callers, and `lineside up` runs a gateway with the node role.
     (method::MODELS_LOAD, &[Node, Gateway, Admin]),
     (method::MODELS_UNLOAD, &[Node, Gateway, Admin]),
-    // What is in a model is its owner's: nobody gets the files but those that run them, and who looks after them.
-    // A gateway gets only the files that a push by HTTP inherits: checked where it is served.
+    // Model files are confidential, so only the nodes that run them and admins can fetch them. The handler restricts a
+    // gateway to the files that a push over HTTP inherits.
     (method::MODELS_MANIFEST, &[Node, Gateway, Admin]),
     (method::MODELS_PIECES, &[Node, Admin]),
     (method::MODELS_PIECE, &[Node, Gateway, Admin]),
@@ -41,21 +41,21 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::JOBS_CANCEL, EVERYBODY),
     (method::JOBS_RETRY, EVERYBODY),
     (method::JOBS_WATCH, EVERYBODY),
-    // It says for whom: only a gateway is believed that.
+    // The call names the original caller, which only a gateway is trusted to do.
     (method::JOBS_FORWARD, &[Node, Gateway]),
-    // The servers that keep copies of jobs serve members alone.
+    // The servers that replicate jobs serve only members.
     (method::JOBS_ENGINE_CONNECT, &[Node, Gateway]),
     (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
     (MEMBER_LINKS, EVERYBODY),
     (MEMBER_HOLDINGS, EVERYBODY),
-    // Beside admins only the member itself, by a command on its own machine: checked where it is served.
+    // The handler admits only admins, and the member itself for a command on its own machine.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
     (LOGIN_CREATE, &[Node, Gateway, Admin]),
     (method::MEMBER_UNDRAIN, &[Node, Gateway, Admin]),
-    // Other members may only list the signed revisions: checked where it is served.
+    // The handler restricts other members to listing the signed revisions.
     (method::MEMBER_SETTINGS, &[Node, Gateway, Admin]),
     (SETTINGS_SUPERSEDED, &[Node, Gateway, Admin]),
     (method::CLUSTER_MEMBERS, EVERYBODY),
@@ -66,27 +66,27 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (gateway_method::REQUESTS_LIST, EVERYBODY),
     (method::GATEWAY_USAGE, &[Node, Gateway]),
     (method::UPSTREAMS_LIST, EVERYBODY),
-    // It spends budget. A command on a member's machine has that member's identity.
+    // A check spends budget. A command on a member's machine has that member's identity.
     (method::UPSTREAMS_CHECK, &[Node, Gateway, Admin]),
     (STATIONS_LIST, EVERYBODY),
     (STATIONS_TRIGGER, EVERYBODY),
     // A command on a member's machine has that member's identity, and the CA host may be the machine that was lost.
     (STATIONS_SWITCH, &[Node, Gateway, Admin]),
-    // The gateway that passes a request on has checked its caller.
+    // The forwarding gateway has authorised its caller.
     (STATIONS_FORWARD, &[Node, Gateway]),
-    // It opens any address, and stores passwords.
+    // This method connects to arbitrary addresses, and stores passwords.
     (STATIONS_CAMERA, &[Admin]),
     (RECORDS_FORWARD, &[Node, Gateway]),
     (RECORDS_QUERY, &[Node, Gateway, Admin]),
     (RECORDS_KEEPERS, &[Node, Gateway]),
     (RECORDS_ACCEPT_LOSS, &[Node, Gateway, Admin]),
-    // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
+    // The list is signed and contains no secrets, and a peer with a stale list must be able to fetch it from any other.
     (method::TRUST_GET, EVERYBODY),
-    // An admin's certificate lasts a working day and is issued anew by a person.
+    // An admin's certificate lasts a working day, and is reissued manually.
     (method::CERTS_RENEW, &[Node, Gateway, Client]),
-    // For the own gateway; a client has none.
+    // The certificate is for the caller's gateway, and a client has none.
     (method::CERTS_WEB, &[Node, Gateway]),
-    // It brings the CA's key to the called member. No method returns that key.
+    // This method sends the CA's key to the called member. No method returns that key.
     (CERTS_HOST, &[Admin]),
     (CERTS_REPLACE, &[Node, Gateway]),
     (TRUST_MERGE, &[Node, Gateway]),
@@ -94,19 +94,19 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (LOG, &[Client, Node, Gateway, Admin]),
 ];
 
-/// Notification that writes its text into the log of the member that gets it: marks in a test or a shift.
+/// A notification that writes its text to the receiving member's log, as a marker in a test or a shift.
 pub const LOG: &str = "log";
 
-/// Returns how many inferences a gateway has passed on, and how many requests it has in flight.
+/// Returns how many inferences a gateway has forwarded, and how many requests it has in flight.
 pub const GATEWAY_LOAD: &str = "gateway.load";
 
-/// Makes the member that gets it a CA host.
+/// Makes the called member a CA host.
 pub const CERTS_HOST: &str = "certs.host";
 
-/// Has a CA host revoke the identity that the caller has replaced.
+/// Revokes the identity that the caller has replaced. CA hosts serve it.
 pub const CERTS_REPLACE: &str = "certs.replace";
 
-/// Gives a CA host a trust list with revocations that the newest one lacks.
+/// Sends a CA host a trust list with revocations that the newest one lacks.
 pub const TRUST_MERGE: &str = "trust.merge";
 
 /// Lists the stations of the cluster.
@@ -118,19 +118,19 @@ pub const STATIONS_TRIGGER: &str = "stations.trigger";
 /// Makes the other member of a station with a standby the active one.
 pub const STATIONS_SWITCH: &str = "stations.switch";
 
-/// Lists or triggers the stations of the member that gets it, and of no other.
+/// Lists or triggers only the called member's stations.
 pub const STATIONS_FORWARD: &str = "stations.forward";
 
-/// Lists or tests cameras at the member that gets it, or stores a camera's password there.
+/// Lists or tests cameras at the called member, or stores a camera's password there.
 pub const STATIONS_CAMERA: &str = "stations.camera";
 
 /// Returns the revisions of the pushed settings that later ones have replaced.
 pub const SETTINGS_SUPERSEDED: &str = "settings.superseded";
 
-/// Says what a rollback would do, and changes nothing.
+/// Reports what a rollback would do, and changes nothing.
 pub const MODELS_CHECK_ROLLBACK: &str = "models.check_rollback";
 
-/// Searches, reads or corrects the inspection records of the member that gets it, and of no other.
+/// Searches, reads or corrects only the called member's inspection records.
 pub const RECORDS_FORWARD: &str = "records.forward";
 
 /// Searches, reads or corrects the inspection records of the whole cluster.
@@ -139,22 +139,22 @@ pub const RECORDS_QUERY: &str = "records.query";
 /// Exchanges the list of the members that keep records.
 pub const RECORDS_KEEPERS: &str = "records.keepers";
 
-/// Gives up the records of a member that is away.
+/// Accepts the loss of an absent member's records.
 pub const RECORDS_ACCEPT_LOSS: &str = "records.accept_loss";
 
-/// Returns what only the member that gets it has: stations, jobs, records and files.
+/// Returns the stations, jobs, records and files that exist only on the called member.
 pub const MEMBER_HOLDINGS: &str = "member.holdings";
 
-/// Creates a single-use code for the web UI of the member that gets it.
+/// Creates a single-use code for the called member's web UI.
 pub const LOGIN_CREATE: &str = "login.create";
 
-/// Returns the use of CPU, memory and disk on the member that gets it.
+/// Returns the called member's CPU, memory and disk usage.
 pub const MEMBER_RESOURCES: &str = "member.resources";
 
-/// Returns the links from the member that gets it to the others.
+/// Returns the links from the called member to the others.
 pub const MEMBER_LINKS: &str = "member.links";
 
-/// Whether there is such a method at all.
+/// Returns whether `method` is in [`TABLE`].
 #[must_use]
 pub fn is_known(method: &str) -> bool {
     TABLE.iter().any(|(name, _)| *name == method)

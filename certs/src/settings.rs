@@ -1,7 +1,7 @@
 //! Signatures of pushed settings: any member can relay a revision, only an administrator can write one.
 //!
-//! A revision outlives its administrator's certificate, which lasts a day, so expiry is not checked and no clock is read.
-//! Revocation is checked, and so is the CA: after a rotation, revisions need a signature under the new one.
+//! A revision outlives its administrator's certificate, which lasts a day, so expiry is not checked and no clock is
+//! read. Revocation is checked, and so is the CA: after a rotation, revisions need a signature under the new one.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use lineside_wire::{ClusterId, RevisionHeader, Role, SettingsRevision};
@@ -12,7 +12,7 @@ use crate::{
     Identity, PeerIdentity, Trust, TrustDecision,
     chain::CHAIN_MAX,
     peer::holder,
-    x509::{Facts, sha256},
+    x509::{ParsedCertificate, sha256},
 };
 
 /// The reason why a revision is rejected.
@@ -30,7 +30,7 @@ pub enum InvalidRevision {
 }
 
 impl Identity {
-    /// Signs a revision, replacing any earlier signature. `None` if this is no administrator.
+    /// Signs a revision, replacing any earlier signature. Returns `None` unless this identity is an administrator's.
     #[must_use]
     pub fn sign_revision(&self, revision: SettingsRevision) -> Option<SettingsRevision> {
         if self.role() == Role::Admin { sign(self, revision) } else { None }
@@ -46,10 +46,11 @@ impl Trust {
         let header = &revision.header;
         let chain: Vec<_> = header.certificates.iter().map(|der| CertificateDer::from(&der[..])).collect();
         let leaf = chain.first().filter(|_| chain.len() <= CHAIN_MAX);
-        let facts = leaf.and_then(|leaf| Facts::of(leaf).ok()).ok_or(InvalidRevision::NotSigned)?;
-        let signer = holder(&facts).ok().filter(|signer| signer.role == Role::Admin);
+        let parsed =
+            leaf.and_then(|leaf| ParsedCertificate::of(leaf).ok()).ok_or(InvalidRevision::NotSigned)?;
+        let signer = holder(&parsed).ok().filter(|signer| signer.role == Role::Admin);
         let signer = signer.ok_or(InvalidRevision::NotSigned)?;
-        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &facts.public_key);
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key);
         let signed = signed_bytes(signer.cluster, revision);
         key.verify(&signed, &header.signature).map_err(|_| InvalidRevision::NotSigned)?;
         match self.judge_shown(&signer, &chain) {
@@ -79,7 +80,7 @@ fn sign(identity: &Identity, mut revision: SettingsRevision) -> Option<SettingsR
     Some(revision)
 }
 
-/// The bytes that are signed. The prefix differs from that of every other signature, and MessagePack delimits the fields.
+/// The bytes that are signed. The prefix is unique to settings, and MessagePack delimits the fields.
 fn signed_bytes(cluster: ClusterId, SettingsRevision { header, text }: &SettingsRevision) -> Vec<u8> {
     let RevisionHeader { id, to, delivered, certificates: _, signature: _ } = header;
     let fields = (cluster, id.counter, id.id, to, delivered, text);

@@ -1,4 +1,4 @@
-//! What a certificate says, for people and for `certs show`.
+//! Certificate summaries for display, as in `certs show`.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,36 +10,37 @@ use crate::{
     Alarm, Renewal,
     names::{generation_of, parse_cluster_uri},
     peer::holder,
-    x509::{Facts, PeerIdentityError, since_1970},
+    x509::{ParsedCertificate, PeerIdentityError, since_1970},
 };
 
-/// One certificate. An expired, a foreign or a meaningless one can be shown too: nothing is judged.
+/// The main fields of a certificate. Nothing is validated, so expired, foreign and unrelated certificates can be shown
+/// too.
 #[derive(Clone, Debug, Serialize)]
 pub struct CertificateSummary {
     /// The holder's name.
     pub subject: String,
-    /// Who signed it.
+    /// The issuer's common name.
     pub issuer: String,
-    /// Which generation of the authority that was; absent when its name says none.
+    /// The CA generation in the issuer's name, if it has one.
     pub generation: Option<u32>,
     /// The serial number, lower-case hexadecimal.
     pub serial: String,
-    /// The holder's cluster, role and id; absent on an authority's own certificate.
+    /// The holder's cluster. Absent for a CA certificate.
     pub cluster: Option<ClusterId>,
-    /// The role of the holder, where it is a member or a client of a cluster.
+    /// The holder's role, if it is a member or a client of a cluster.
     pub role: Option<Role>,
-    /// The id of the holder, where it is a member or a client of a cluster.
+    /// The holder's node id, if it is a member or a client of a cluster.
     pub node: Option<NodeId>,
-    /// The cluster that this certificate is the authority of.
+    /// The cluster of a CA certificate.
     pub authority_of: Option<ClusterId>,
     /// Start of validity, seconds since 1970.
     pub not_before: u64,
     /// End of validity, seconds since 1970.
     pub not_after: u64,
-    /// When its holder begins to renew it, at the earliest, in seconds since 1970; absent when nobody does:
-    /// an authority's, and an admin's.
+    /// The start of the renewal window, in seconds since 1970. Absent for CA and admin certificates, which are not
+    /// renewed.
     pub renewal_from: Option<u64>,
-    /// When it has begun at the latest.
+    /// The end of the renewal window, in seconds since 1970.
     pub renewal_until: Option<u64>,
     /// The public key's bytes.
     #[serde(skip)]
@@ -47,22 +48,22 @@ pub struct CertificateSummary {
 }
 
 impl CertificateSummary {
-    /// Reads the first certificate of a PEM text.
+    /// Parses the first certificate in a PEM text.
     ///
     /// # Errors
-    /// There is none, or it cannot be read.
+    /// The text contains no certificate, or a malformed one.
     pub fn of_pem(pem: &str) -> Result<Self, PeerIdentityError> {
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
             .map_err(|error| PeerIdentityError::Unreadable(error.to_string()))?;
         Self::of_der(&certificate)
     }
 
-    /// Reads one certificate.
+    /// Parses a DER certificate.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The certificate is malformed.
     pub fn of_der(certificate: &CertificateDer<'_>) -> Result<Self, PeerIdentityError> {
-        Facts::of(certificate).map(Self::from)
+        ParsedCertificate::of(certificate).map(Self::from)
     }
 
     /// End of validity.
@@ -71,43 +72,43 @@ impl CertificateSummary {
         since_1970(self.not_after)
     }
 
-    /// How near the end is.
+    /// Returns how close the certificate is to expiry.
     #[must_use]
     pub fn alarm(&self, now: SystemTime) -> Alarm {
         renewal(self.not_before, self.not_after).alarm(now)
     }
 
-    /// Time until the certificate ends; `None` when it has ended.
+    /// Returns the time until the certificate expires, or `None` if it has expired.
     #[must_use]
     pub fn expires_in(&self, now: SystemTime) -> Option<Duration> {
         self.not_after().duration_since(now).ok().filter(|left| !left.is_zero())
     }
 }
 
-impl From<Facts> for CertificateSummary {
-    fn from(facts: Facts) -> Self {
-        let holder = holder(&facts).ok();
+impl From<ParsedCertificate> for CertificateSummary {
+    fn from(parsed: ParsedCertificate) -> Self {
+        let holder = holder(&parsed).ok();
         let authority_of =
-            if facts.is_authority { facts.only_uri().ok().and_then(parse_cluster_uri) } else { None };
+            if parsed.is_authority { parsed.only_uri().ok().and_then(parse_cluster_uri) } else { None };
         let is_renewed = holder.as_ref().is_some_and(|holder| holder.role != Role::Admin);
         let due = |jitter| {
-            let at = renewal(facts.not_before, facts.not_after).due_at(jitter);
+            let at = renewal(parsed.not_before, parsed.not_after).due_at(jitter);
             is_renewed.then(|| at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs()))
         };
         Self {
             renewal_from: due(0.0),
             renewal_until: due(1.0),
-            generation: generation_of(&facts.issuer),
+            generation: generation_of(&parsed.issuer),
             cluster: holder.as_ref().map(|holder| holder.cluster),
             role: holder.as_ref().map(|holder| holder.role),
             node: holder.as_ref().map(|holder| holder.node),
             authority_of,
-            subject: facts.subject,
-            issuer: facts.issuer,
-            serial: facts.serial,
-            not_before: facts.not_before,
-            not_after: facts.not_after,
-            public_key: facts.public_key,
+            subject: parsed.subject,
+            issuer: parsed.issuer,
+            serial: parsed.serial,
+            not_before: parsed.not_before,
+            not_after: parsed.not_after,
+            public_key: parsed.public_key,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! TLS settings: version 1.3, both sides with certificates of one cluster, nothing resumed, nothing early.
+//! TLS configuration: mutual TLS 1.3 within one cluster, without resumption or early data.
 //!
-//! What a side trusts is baked into its settings: after a change of [`Trust`] they are made anew. Each has exactly one
-//! revocation list of each authority; of two, verification would go by the first, and an old one could hide a revocation.
+//! A configuration is a snapshot of a [`Trust`], and must be rebuilt when that changes. It has at most one certificate
+//! revocation list (CRL) per CA: the verifier uses the first match, so an old CRL could hide a revocation.
 
 mod device;
 mod join;
@@ -27,7 +27,7 @@ pub use self::{
     join::{PresentedAuthority, join_client_config, join_server_name},
     outside::{outside_client_config, system_roots},
 };
-use self::{join::JoinerCertificates, validity::EndOnlyVerifier};
+use self::{join::JoinerCertificates, validity::ExpiryOnlyVerifier};
 use crate::{Clock, Identity, JoinCertificates, Trust, crypto::provider};
 
 /// Why an identity cannot be used for TLS.
@@ -41,42 +41,44 @@ impl TlsError {
     }
 }
 
-/// Judges the certificates that clients of HTTPS show: only the cluster's, and none that was revoked. Who shows none is
-/// let in.
+/// Creates the verifier for HTTPS client certificates. It accepts unrevoked certificates of the cluster, and clients
+/// without a certificate.
 ///
-/// As with all TLS settings, the trust is that of now: make another verifier after a change.
+/// The verifier is a snapshot of `trust`, so create a new one after a change.
 ///
 /// # Errors
-/// An authority's certificate does not suit TLS.
+/// A CA certificate is unsuitable for TLS.
 pub fn web_client_verifier(trust: &Trust) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     client_verifier(trust, true)
 }
 
-/// How strangers may come in, to join: under a protocol name of its own, where certificates are shown to them that they
-/// know by their authority's hash alone.
+/// The server's configuration of the join protocol. Joiners select it by ALPN, and authenticate the server by its CA's
+/// fingerprint alone.
 #[derive(Clone, Copy, Debug)]
 pub struct Joining<'a> {
-    /// The join protocol's name.
+    /// The ALPN name of the join protocol.
     pub alpn: &'a [u8],
-    /// The certificates that are shown to joiners.
+    /// The certificates that are presented to joiners.
     pub certificates: &'a JoinCertificates,
 }
 
-/// As [`server_config_by`], with the system's clock.
+/// Like [`server_config_by`], with the system clock and without the join protocol.
 ///
 /// # Errors
-/// The identity's authority or key does not suit TLS.
+/// The identity's CA or key is unsuitable for TLS.
 pub fn server_config(identity: &Identity, alpn: &[&[u8]]) -> Result<Arc<ServerConfig>, TlsError> {
     server_config_by(identity, &Clock::system(), alpn, None)
 }
 
-/// The accepting side: demands a certificate of the same cluster; no tickets, no early data, no sessions kept.
+/// Creates a server configuration that requires a client certificate of the same cluster. Tickets, early data and
+/// session storage are disabled.
 ///
-/// With `joining`, a peer without a certificate gets through the handshake as well. Who shows one is judged as ever; who
-/// shows none must be asked for the protocol that was agreed on, and be sent away unless it is the join protocol.
+/// With `joining`, a peer without a certificate also completes the handshake. The caller must then check the negotiated
+/// protocol, and close the connection unless it is the join protocol. A certificate that is presented is always
+/// verified.
 ///
 /// # Errors
-/// The identity's authority or key does not suit TLS.
+/// The identity's CA or key is unsuitable for TLS.
 pub fn server_config_by(
     identity: &Identity,
     clock: &Clock,
@@ -94,33 +96,34 @@ pub fn server_config_by(
         None => builder.with_cert_resolver(Arc::new(own)),
         Some(Joining { alpn, certificates }) => {
             let member = protocols.clone();
-            // Last: of a peer that speaks both, the first that is ours is chosen, and with it the own certificate.
+            // The server's order decides, so a peer that offers both gets the member protocol and certificate.
             protocols.push(alpn.to_vec());
             let join = alpn.to_vec();
-            let shown = JoinerCertificates::new(certificates);
-            builder.with_cert_resolver(Arc::new(ByProtocol { own, member, join, shown }))
+            let join_certificates = JoinerCertificates::new(certificates);
+            builder.with_cert_resolver(Arc::new(ByProtocol { own, member, join, join_certificates }))
         }
     };
     config.alpn_protocols = protocols;
-    // A ticket would let a peer back in without its certificate being looked at again, revoked or not.
+    // A ticket would readmit a peer without verifying its certificate, even after a revocation.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.max_early_data_size = 0;
     Ok(Arc::new(config))
 }
 
-/// As [`client_config_by`], with the system's clock.
+/// Like [`client_config_by`], with the system clock.
 ///
 /// # Errors
-/// The identity's authority or key does not suit TLS.
+/// The identity's CA or key is unsuitable for TLS.
 pub fn client_config(identity: &Identity, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, TlsError> {
     client_config_by(identity, &Clock::system(), alpn)
 }
 
-/// The dialling side: shows its certificate and takes only one of the same cluster.
+/// Creates a client configuration that presents the identity's certificate, and accepts only servers of the same
+/// cluster.
 ///
 /// # Errors
-/// The identity's authority or key does not suit TLS.
+/// The identity's CA or key is unsuitable for TLS.
 pub fn client_config_by(
     identity: &Identity,
     clock: &Clock,
@@ -136,8 +139,10 @@ pub fn client_config_by(
     let mut config = ClientConfig::builder_with_details(provider(), Arc::new(clock.clone()))
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsError::of)?
-        .dangerous() // The stock verifier decides: only the moment that it is asked about is ours.
-        .with_custom_certificate_verifier(Arc::new(EndOnlyVerifier(verifier.build().map_err(TlsError::of)?)))
+        .dangerous() // Delegates to the standard verifier, and only adjusts the time.
+        .with_custom_certificate_verifier(Arc::new(ExpiryOnlyVerifier(
+            verifier.build().map_err(TlsError::of)?,
+        )))
         .with_client_cert_resolver(Arc::new(OwnCertificate(identity.certified())));
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
@@ -145,19 +150,19 @@ pub fn client_config_by(
     Ok(Arc::new(config))
 }
 
-fn client_verifier(trust: &Trust, strangers: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+fn client_verifier(trust: &Trust, allow_anonymous: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(trust)?), provider());
     let crls = crls(trust);
     if !crls.is_empty() {
-        // That a list's next one is overdue is for the operator: machines that were taken off would come back no
-        // sooner, and all others would be off with them. An authority of which none is known has revoked nothing yet.
+        // A stale CRL is left to the operator: rejecting it would lock out every machine, not just the revoked ones. A
+        // CA without a known CRL has revoked nothing yet.
         verifier =
             verifier.with_crls(crls).only_check_end_entity_revocation().allow_unknown_revocation_status();
     }
-    if strangers {
+    if allow_anonymous {
         verifier = verifier.allow_unauthenticated();
     }
-    Ok(Arc::new(EndOnlyVerifier(verifier.build().map_err(TlsError::of)?)))
+    Ok(Arc::new(ExpiryOnlyVerifier(verifier.build().map_err(TlsError::of)?)))
 }
 
 fn roots(trust: &Trust) -> Result<RootCertStore, TlsError> {
@@ -168,12 +173,12 @@ fn roots(trust: &Trust) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// One list of each authority at most: [`Trust`] holds no second one.
+/// Returns the CRLs, of which [`Trust`] has at most one per CA.
 fn crls(trust: &Trust) -> Vec<CertificateRevocationListDer<'static>> {
     trust.roots.iter().filter_map(|root| root.crl.clone()).collect()
 }
 
-/// Shows the own certificate, whatever the peer asks for: there is only one.
+/// A resolver that always presents the identity's certificate.
 #[derive(Debug)]
 struct OwnCertificate(Arc<CertifiedKey>);
 
@@ -193,13 +198,13 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// Shows members the own certificate, and joiners the one of the authority that they ask for.
+/// A resolver that presents the identity's certificate to members, and the requested CA's join certificate to joiners.
 #[derive(Debug)]
 struct ByProtocol {
     own: OwnCertificate,
     member: Vec<Vec<u8>>,
     join: Vec<u8>,
-    shown: JoinerCertificates,
+    join_certificates: JoinerCertificates,
 }
 
 impl ResolvesServerCert for ByProtocol {
@@ -210,6 +215,10 @@ impl ResolvesServerCert for ByProtocol {
             is_member |= self.member.iter().any(|name| name == protocol);
             joins |= self.join == protocol;
         }
-        if joins && !is_member { self.shown.to(hello.server_name()) } else { Some(Arc::clone(&self.own.0)) }
+        if joins && !is_member {
+            self.join_certificates.for_name(hello.server_name())
+        } else {
+            Some(Arc::clone(&self.own.0))
+        }
     }
 }

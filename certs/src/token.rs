@@ -1,12 +1,11 @@
-//! The join token: one line that makes a machine a member.
+//! The join token: one line of text that enrols a machine.
 //!
 //! ```text
-//! ls1.<SHA-256 of the authority's SPKI>.<id, 8 bytes>.<secret, 16 bytes>@host:7443,host:7443
-//!     each part base64url without padding      where members with the authority's key are
+//! ls1.<SHA-256 of the CA's SPKI>.<id, 8 bytes>.<secret, 16 bytes>@host:7443,host:7443
+//!     each field in base64url without padding                       the CA hosts
 //! ```
 //!
-//! What stands before the `@` has exactly one spelling: a text that differs in any character is another token
-//! or none.
+//! The encoding before the `@` is canonical: changing any character yields a different or an invalid token.
 
 mod address;
 
@@ -19,26 +18,26 @@ use zeroize::Zeroizing;
 
 use crate::x509::sha256;
 
-/// Most addresses in one token: a machine that did not answer at eight is not missed for the lack of a ninth.
+/// The maximum number of addresses in a token. If eight are unreachable, a ninth is unlikely to help.
 pub const TOKEN_ADDRESSES_MAX: usize = 8;
 
-/// The port of an address that names none: the one that members listen on.
+/// The default port of a token's addresses, which is the port that members listen on.
 pub const TOKEN_PORT: u16 = 7443;
 
-/// Longest token, in bytes: the part before the `@`, and eight addresses of the longest host names.
+/// The maximum length of a token, in bytes: the fields before the `@`, and eight addresses of maximum length.
 pub const TOKEN_BYTES_MAX: usize = 84 + TOKEN_ADDRESSES_MAX * (address::HOST_BYTES_MAX + ":65535,".len());
 
 /// Label of the TLS exporter that a proof is bound to; its context is the token's id.
 pub const JOIN_EXPORTER_LABEL: &[u8] = b"EXPORTER-lineside-join-v1";
 
-/// What every token begins with: the first version of its format.
+/// The prefix of every token, which includes the format version.
 const PREFIX: &str = "ls1.";
 
-/// The public part of a token: 16 lower-case hexadecimal digits.
+/// The public id of a token, written as 16 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId(pub [u8; 8]);
 
-/// A join token. Its secret is in no `Debug` text and wiped from memory when it is dropped.
+/// A join token. Its secret is omitted from `Debug` output and zeroised on drop.
 #[derive(Clone)]
 pub struct Token {
     pub(crate) authority: [u8; 32],
@@ -47,106 +46,106 @@ pub struct Token {
     pub(crate) addresses: Vec<String>,
 }
 
-/// Why a text is no token. No variant repeats a part that is secret.
+/// The reason why a token cannot be parsed. No variant includes the secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It begins as something else.
+    /// The text lacks the token prefix.
     #[error("this is not a join token (one begins with {PREFIX}): {COPY}")]
     NotAToken,
-    /// It is of a format that this release does not know.
+    /// The token has a format version that this release does not support.
     #[error("this join token is from another release of lineside: use the same release on both machines")]
     OtherVersion,
-    /// It is longer than any token.
+    /// The text exceeds [`TOKEN_BYTES_MAX`].
     #[error("this is longer than any join token ({TOKEN_BYTES_MAX} bytes): {COPY}")]
     TooLong,
-    /// A blank or a line break is in it, or another character that no token has.
+    /// The token contains whitespace or another invalid character.
     #[error("the join token contains whitespace or an invalid character: {COPY}")]
     StrayCharacter,
-    /// A part is missing: the line was cut off.
+    /// A field is missing because the token is truncated.
     #[error("the join token is cut off: {COPY}")]
     CutOff,
-    /// There are more parts than a token has.
+    /// The token has too many fields.
     #[error("the join token has an extra '.' before the '@': {COPY}")]
     TooManyParts,
-    /// A part is too long, too short, or has a character that does not belong there.
+    /// A field has the wrong length or an invalid character.
     #[error("{part} in the join token is damaged: {COPY}")]
     Part {
-        /// The part that is missing.
+        /// The name of the malformed field.
         part: &'static str,
     },
-    /// It does not say whom to ask.
+    /// The token has no address.
     #[error(
         "the join token does not say where to join: append @HOST:PORT, the address of the machine that \
          created it"
     )]
     NoAddress,
-    /// More addresses than a token has.
+    /// The token has more than [`TOKEN_ADDRESSES_MAX`] addresses.
     #[error("the join token has {0} addresses, but the limit is {TOKEN_ADDRESSES_MAX}: remove some")]
     TooManyAddresses(usize),
-    /// An address that cannot be one.
+    /// An address is malformed.
     #[error(
         "{address:?} in the join token is not an address ({reason}): write host:7443, 10.0.0.7:7443 or \
          [fd00::7]:7443"
     )]
     Address {
-        /// What stands there.
+        /// The address as written, truncated to 80 characters.
         address: String,
-        /// What is wrong with it.
+        /// The problem with the address.
         reason: &'static str,
     },
 }
 
-/// What to do about most of them.
+/// The remedy for most [`InvalidToken`] errors.
 const COPY: &str = "copy the whole line that `lineside token create` printed, or make another token";
 
 impl Token {
-    /// SHA-256 of the SPKI of the authority that the joiner is to trust.
+    /// The fingerprint of the CA that the joiner pins: the SHA-256 of its SPKI.
     #[must_use]
     pub const fn authority(&self) -> &[u8; 32] {
         &self.authority
     }
 
-    /// Its public part.
+    /// The token's public id.
     #[must_use]
     pub const fn id(&self) -> TokenId {
         self.id
     }
 
-    /// Where members with the authority's key are: `host:port`, at least one once it is parsed.
+    /// The addresses of CA hosts, as `host:port`. A parsed token has at least one.
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// The same token with these addresses behind the `@`, each as [`Token::address`] gives it.
+    /// Replaces the token's addresses. Each must be in the form that [`Token::address`] returns.
     ///
-    /// More than [`TOKEN_ADDRESSES_MAX`] would make it unreadable: those behind are left out.
+    /// Addresses beyond [`TOKEN_ADDRESSES_MAX`] are dropped, since the token could not be parsed with them.
     #[must_use]
     pub fn at(self, mut addresses: Vec<String>) -> Self {
         addresses.truncate(TOKEN_ADDRESSES_MAX);
         Self { addresses, ..self }
     }
 
-    /// Reads one address as a token can have it, and gives its one spelling, with the port.
+    /// Parses an address for a token, and returns its canonical form, including the port.
     ///
     /// # Errors
-    /// It is none; see [`InvalidToken::Address`].
+    /// The address is malformed: see [`InvalidToken::Address`].
     pub fn address(text: &str) -> Result<String, InvalidToken> {
         address::canonical(text).map_err(|reason| {
-            // As much as identifies it: the text comes from anywhere.
+            // The input is untrusted, so keep only enough to identify it.
             InvalidToken::Address { address: text.chars().take(80).collect(), reason }
         })
     }
 
-    /// Proves the secret on one TLS connection and for one request: a proof that was relayed or changed is
-    /// worth nothing.
+    /// Computes a proof of the secret. It is bound to one TLS connection and one request, so it cannot be relayed or
+    /// reused for a modified request.
     #[must_use]
     pub fn proof(&self, exporter: &[u8; 32], role: Role, name: &str, csr: &[u8]) -> [u8; 32] {
-        let tag = hmac::sign(&self.key().proving(), &proven(exporter, role, name, csr));
+        let tag = hmac::sign(&self.key().hmac_key(), &proof_message(exporter, role, name, csr));
         tag.as_ref().try_into().expect("HMAC-SHA-256 has 32 bytes")
     }
 
-    /// What the authority keeps in place of the secret.
+    /// Derives the key that the CA stores instead of the secret.
     pub(crate) fn key(&self) -> TokenKey {
         TokenKey(Zeroizing::new(sha256(&[&b"lineside join token v1\0"[..], &self.secret[..]].concat())))
     }
@@ -155,7 +154,7 @@ impl Token {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(InvalidToken::TooLong);
         }
-        let Some(rest) = text.strip_prefix(PREFIX) else { return Err(begins_otherwise(text)) };
+        let Some(rest) = text.strip_prefix(PREFIX) else { return Err(prefix_error(text)) };
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(InvalidToken::StrayCharacter);
         }
@@ -184,8 +183,8 @@ impl Token {
     }
 }
 
-/// What a text is that does not begin as a token of this version.
-fn begins_otherwise(text: &str) -> InvalidToken {
+/// Returns the error for a text that does not start with [`PREFIX`].
+fn prefix_error(text: &str) -> InvalidToken {
     let version = text.strip_prefix("ls").and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
     match version {
         Some(version) if !version.is_empty() && version.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -195,30 +194,29 @@ fn begins_otherwise(text: &str) -> InvalidToken {
     }
 }
 
-/// Reads base64url of exactly `N` bytes; unused bits at its end have to be zero, so there is one spelling.
+/// Decodes exactly `N` bytes of base64url. Trailing bits must be zero, so that the encoding is canonical.
 fn decode<const N: usize>(text: &str, part: &'static str) -> Result<Zeroizing<[u8; N]>, InvalidToken> {
     let mut bytes = Zeroizing::new([0; N]);
-    // The estimate for the buffer is rounded up to whole groups: the longest of a right length fits into 33
-    // bytes.
-    let mut room = Zeroizing::new([0; 33]);
+    // The decoder rounds its estimate of the output length up to a multiple of three: 33 for the longest field.
+    let mut buffer = Zeroizing::new([0; 33]);
     let right_length = text.len() == (N * 8).div_ceil(6);
-    let decoded = if right_length { URL_SAFE_NO_PAD.decode_slice(text, &mut room[..]).ok() } else { None };
+    let decoded = if right_length { URL_SAFE_NO_PAD.decode_slice(text, &mut buffer[..]).ok() } else { None };
     match decoded {
         Some(length) if length == N => {
-            bytes.copy_from_slice(&room[..N]);
+            bytes.copy_from_slice(&buffer[..N]);
             Ok(bytes)
         }
         Some(_) | None => Err(InvalidToken::Part { part }),
     }
 }
 
-/// What the authority keeps of a token's secret. The secret does not follow from it, so it makes no line to paste; but
-/// proofs are made with it as they are checked, so it is kept as secret as the authority's key beside it.
+/// The hash of a token's secret, which the CA stores. The token cannot be recovered from it, but it can create proofs
+/// as well as verify them, so it is protected like the CA's key.
 #[derive(Clone)]
 pub(crate) struct TokenKey(pub(crate) Zeroizing<[u8; 32]>);
 
 impl TokenKey {
-    /// Whether `proof` is [`Token::proof`] of this token; takes the same time for every wrong one.
+    /// Verifies a [`Token::proof`] in constant time.
     pub(crate) fn accepts(
         &self,
         proof: &[u8; 32],
@@ -227,17 +225,17 @@ impl TokenKey {
         name: &str,
         csr: &[u8],
     ) -> bool {
-        hmac::verify(&self.proving(), &proven(exporter, role, name, csr), proof).is_ok()
+        hmac::verify(&self.hmac_key(), &proof_message(exporter, role, name, csr), proof).is_ok()
     }
 
-    fn proving(&self) -> hmac::Key {
+    fn hmac_key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0[..])
     }
 }
 
-/// What a proof is about. The role has no zero byte and the last part a fixed length: no two requests read
-/// the same.
-fn proven(exporter: &[u8; 32], role: Role, name: &str, csr: &[u8]) -> Vec<u8> {
+/// Builds the message that a proof authenticates. It is unambiguous, since the role contains no zero byte and the last
+/// field has a fixed length.
+fn proof_message(exporter: &[u8; 32], role: Role, name: &str, csr: &[u8]) -> Vec<u8> {
     [
         b"lineside join proof v1\0",
         &exporter[..],
@@ -258,7 +256,7 @@ impl FromStr for Token {
     }
 }
 
-/// The whole line, with the secret.
+/// Formats the token including its secret.
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [authority, id] = [URL_SAFE_NO_PAD.encode(self.authority), URL_SAFE_NO_PAD.encode(self.id.0)];
@@ -292,7 +290,7 @@ impl fmt::Debug for TokenId {
     }
 }
 
-/// Why a text is no token's id.
+/// The error for a malformed token id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a token id: it has 16 digits of 0-9 and a-f; `lineside token list` shows them")]
 pub struct InvalidTokenId(String);
@@ -302,7 +300,7 @@ impl FromStr for TokenId {
 
     fn from_str(text: &str) -> Result<Self, InvalidTokenId> {
         let parsed = u64::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()));
-        // The one spelling: no sign, no upper case, all 16 digits.
+        // Accept only the canonical form: no sign, no upper case, all 16 digits.
         let parsed = parsed.filter(|id| id.to_string() == text);
         parsed.ok_or_else(|| InvalidTokenId(text.chars().take(40).collect()))
     }

@@ -1,8 +1,8 @@
-//! Whom this process trusts: authorities and what they took back, verified.
+//! Verified trust lists: the CAs that this process trusts, and their revocations.
 //!
-//! A list comes from the own disk ([`Trust::own`]) or from a peer ([`Trust::succeed`]); the second has to be signed by an
-//! authority that is trusted already, and nothing in it may be older than what is known. What a peer tells is therefore
-//! never worth more than what the authority signed, and an old list that is told again changes nothing.
+//! A list comes from the local disk ([`Trust::own`]) or from a peer ([`Trust::succeed`]). A peer's list must be signed
+//! by a CA that is already trusted, and nothing in it may be older than the current list. So a peer can only relay what
+//! the CA signed, and replaying an old list has no effect.
 
 mod crl;
 
@@ -19,21 +19,21 @@ use serde::Deserialize as _;
 
 use crate::{
     PeerIdentity, Refusal,
-    chain::leads_to,
+    chain::is_trusted_client,
     encoding::from_hex,
     names::{generation_of, parse_cluster_uri},
     pem,
-    x509::{Facts, sha256},
+    x509::{ParsedCertificate, sha256},
 };
 
-/// Longest document of a trust list, in bytes: two authorities with as many revocations as there can be have half of it,
-/// and as many API keys most of the rest.
+/// The maximum size of a trust list's document, in bytes. Two CAs with the maximum number of revocations take half of
+/// it, and the maximum number of API keys most of the rest.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// Deepest nesting of a trust list's document; it needs three levels.
+/// The maximum nesting depth of a trust list's document. A valid one has three levels.
 const DEPTH_MAX: usize = 8;
 
-/// A verified trust list. Immutable: a newer one takes its place.
+/// A verified trust list. It is immutable, and is replaced as a whole by a newer one.
 #[derive(Clone, Debug)]
 pub struct Trust {
     pub(crate) cluster: ClusterId,
@@ -41,38 +41,37 @@ pub struct Trust {
     pub(crate) issuing: u32,
     pub(crate) roots: Vec<Root>,
     pub(crate) revoked_nodes: BTreeSet<NodeId>,
-    /// API keys of clients over HTTP, none of which is revoked.
+    /// The API keys that are not revoked.
     pub(crate) keys: Vec<ApiKey>,
     pub(crate) revoked_keys: BTreeMap<[u8; 8], RevokedApiKey>,
     pub(crate) signed: Option<SignedTrust>,
 }
 
-/// An authority and what it took back.
+/// A trusted CA and its revocations.
 #[derive(Clone, Debug)]
 pub(crate) struct Root {
     pub(crate) generation: u32,
     pub(crate) certificate: CertificateDer<'static>,
     pub(crate) crl: Option<CertificateRevocationListDer<'static>>,
     pub(crate) crl_number: u64,
-    /// Serial numbers, lower-case hexadecimal as in [`PeerIdentity::serial`].
+    /// The revoked serial numbers, in lower-case hexadecimal as in [`PeerIdentity::serial`].
     pub(crate) revoked: BTreeSet<String>,
-    /// The bytes of its public key.
     public_key: Vec<u8>,
 }
 
-/// What a trust list says of a peer.
+/// The result of checking a peer against a trust list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrustDecision {
-    /// It is one of us.
+    /// The peer is trusted.
     Trusted,
-    /// Its certificate or its node id was revoked.
+    /// The peer's certificate or node id was revoked.
     Revoked,
-    /// The authority that signed its certificate is not trusted any longer.
+    /// The peer's certificate is from a retired or foreign CA.
     UnknownAuthority,
 }
 
 impl TrustDecision {
-    /// What a peer is told that may not stay; `None` for one that may.
+    /// Returns the reason to report to a rejected peer, or `None` if the peer is trusted.
     #[must_use]
     pub const fn refusal(self) -> Option<Refusal> {
         match self {
@@ -83,52 +82,52 @@ impl TrustDecision {
     }
 }
 
-/// Why a trust list is not taken. The one before it stays in force.
+/// The reason why a trust list is rejected. The current list stays in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TrustError {
-    /// It cannot be read, or does not hold what it must.
+    /// The list is malformed or has invalid contents.
     #[error("the trust list is damaged ({0}): have it sent again, or restore the file")]
     Damaged(String),
-    /// It is another cluster's.
+    /// The list belongs to another cluster.
     #[error("the trust list is for the cluster {found}, but this machine belongs to {own}")]
     OtherCluster {
-        /// The cluster that it belongs to.
+        /// The list's cluster.
         found: ClusterId,
-        /// The own cluster.
+        /// The local cluster.
         own: ClusterId,
     },
-    /// There is a newer one here.
+    /// The list is older than the current one.
     #[error("trust list version {number} is older than the current version {known}")]
     Older {
-        /// The trust list's number.
+        /// The rejected list's number.
         number: u64,
-        /// The number in force.
+        /// The current list's number.
         known: u64,
     },
-    /// It has the number of the one in force. With another content, two machines with the authority's key have each
-    /// changed something; they merge it and publish a higher number.
+    /// The list has the same number as the current one. If the contents differ, two CA hosts made concurrent changes,
+    /// which they will merge and publish under a higher number.
     #[error("trust list version {0} is already in effect")]
     SameNumber(u64),
-    /// No authority that is trusted has signed it.
+    /// No trusted CA has signed the list.
     #[error(
         "no CA that this machine trusts has signed the trust list: it was changed in transit, or this \
          machine missed a whole CA rotation and has to join again"
     )]
     NotSigned,
-    /// It is new and brings an old revocation list along, which would undo a revocation.
+    /// The list is newer, but contains an older certificate revocation list (CRL), which would undo a revocation.
     #[error(
         "the trust list has the revocation list {number} of the CA g{generation}, older than the current {known}: \
          revocations cannot be undone"
     )]
     OlderCrl {
-        /// Whose revocation list.
+        /// The CA generation that issued the CRL.
         generation: u32,
-        /// The trust list's number.
+        /// The rejected CRL's number.
         number: u64,
-        /// The number in force.
+        /// The current CRL's number.
         known: u64,
     },
-    /// The key of an authority would change without a rotation.
+    /// The list has a different key for a known CA generation.
     #[error(
         "the trust list has a conflicting key for the CA g{0}: did two CA hosts each start a \
          rotation?"
@@ -137,10 +136,10 @@ pub enum TrustError {
 }
 
 impl Trust {
-    /// Trust in these authorities and nothing revoked, under number 0: what an identity without a trust list has.
+    /// Trusts the given CAs, with no revocations and the number 0. An identity without a trust list uses this.
     ///
     /// # Errors
-    /// A certificate is no cluster's authority, or they are of different clusters.
+    /// A certificate is not a cluster's CA certificate, or the CAs belong to different clusters.
     pub fn bare(authorities: Vec<CertificateDer<'static>>) -> Result<Self, TrustError> {
         check_count(authorities.len())?;
         let mut cluster = None;
@@ -163,22 +162,23 @@ impl Trust {
         Ok(Self { cluster, stamp, issuing, roots, revoked_nodes, keys, revoked_keys, signed: None })
     }
 
-    /// Reads a list that is trusted for where it came from (the own disk, an enrolment): it has to be whole and
-    /// signed by one of its own authorities.
+    /// Parses a list from a trusted source, such as the local disk or an enrolment.
     ///
     /// # Errors
-    /// It is damaged.
+    /// The list is damaged, or none of the CAs in it has signed it.
     pub fn own(signed: &SignedTrust) -> Result<Self, TrustError> {
         let list = decode(signed)?;
         let trust = Self::read(list, signed)?;
         if trust.has_signed(signed) { Ok(trust) } else { Err(TrustError::NotSigned) }
     }
 
-    /// Takes over a list that a peer told: of the same cluster, with a higher number, signed by an authority that is
-    /// trusted now, and with no CRL older than the one that is known. Nodes that were revoked stay so.
+    /// Verifies a list from a peer as the successor of this one.
+    ///
+    /// The new list must be for the same cluster, have a higher number, be signed by a currently trusted CA, and
+    /// contain no CRL older than the current one. Revoked nodes stay revoked.
     ///
     /// # Errors
-    /// It is not so. A list with the present number is [`TrustError`] too.
+    /// A condition is not met. A list with the current number is a [`TrustError`] too.
     pub fn succeed(&self, signed: &SignedTrust) -> Result<Self, TrustError> {
         let list = decode(signed)?;
         if list.cluster != self.cluster {
@@ -191,7 +191,7 @@ impl Trust {
             std::cmp::Ordering::Equal => return Err(TrustError::SameNumber(list.number)),
             std::cmp::Ordering::Greater => {}
         }
-        // The signature comes before the certificates in it are looked at: a stranger's are nobody's concern.
+        // Verify the signature first, so that the certificates in an untrusted list are never parsed.
         if !self.has_signed(signed) {
             return Err(TrustError::NotSigned);
         }
@@ -207,10 +207,9 @@ impl Trust {
                 return Err(TrustError::OlderCrl { generation, number, known: known.crl_number });
             }
         }
-        // A node is taken back for ever. A list that lacks one comes from a copy of the authority that was kept for a
-        // while, and its holder has not heard of it yet.
+        // Node revocations are permanent. A list that lacks one comes from a stale copy of the CA.
         next.revoked_nodes.extend(&self.revoked_nodes);
-        // So is an API key.
+        // API key revocations carry over too.
         next.revoked_keys.extend(self.revoked_keys.iter().map(|(id, revoked)| (*id, *revoked)));
         while next.revoked_keys.len() > API_KEYS_REVOKED_MAX {
             let oldest = next.revoked_keys.iter().min_by_key(|(_, revoked)| **revoked).map(|(id, _)| *id);
@@ -221,26 +220,26 @@ impl Trust {
         Ok(next)
     }
 
-    /// What members tell each other of this list.
+    /// The list's number and hash, which members announce to each other.
     #[must_use]
     pub const fn stamp(&self) -> TrustStamp {
         self.stamp
     }
 
-    /// The cluster.
+    /// The cluster id.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Generation of the authority that signs new certificates.
+    /// The CA generation that signs new certificates.
     #[must_use]
     pub const fn issuing(&self) -> u32 {
         self.issuing
     }
 
-    /// Whether an authority of this cluster has signed a model by this name with these contents; `signature` is the text of
-    /// the signature's file.
+    /// Returns whether a CA of this cluster signed the model with this name and content hash. `signature` is the text
+    /// of the signature file.
     #[must_use]
     pub fn has_signed_model(&self, name: &ModelName, contents: ContentHash, signature: &[u8]) -> bool {
         let signature = std::str::from_utf8(signature).ok().and_then(|text| from_hex(text.trim()));
@@ -248,26 +247,28 @@ impl Trust {
         signature.is_some_and(|signature| self.roots.iter().any(|root| root.has_signed(&bytes, &signature)))
     }
 
-    /// The API keys of clients over HTTP: what a gateway is told by `Shared::set_keys`, at its start and whenever
-    /// another list is in force. Whether the time of one is over, the gateway sees itself.
+    /// The API keys that are not revoked. A gateway loads them at startup and after every change of the list, and
+    /// checks their expiry itself.
     #[must_use]
     pub fn keys(&self) -> &[ApiKey] {
         &self.keys
     }
 
-    /// Whether the list in force lacks what was taken back in one before it. It comes from a copy of the authority that was
-    /// kept for a while, and made changes before it met anybody; it should be told.
+    /// Returns whether the signed list lacks a revocation from an earlier list.
+    ///
+    /// Such a list comes from a stale copy of the CA that made changes in isolation, and should be sent the missing
+    /// revocations.
     #[must_use]
     pub fn lacks_revocations(&self) -> bool {
         let Some(list) = self.signed.as_ref().and_then(|signed| decode(signed).ok()) else { return false };
         let nodes: BTreeSet<_> = list.revoked_nodes.into_iter().collect();
         let keys: BTreeSet<_> = list.revoked_keys.iter().map(|one| *one.id).collect();
-        let is_back = |id: &[u8; 8]| self.revoked_keys.contains_key(id) && !keys.contains(id);
-        !self.revoked_nodes.is_subset(&nodes) || list.keys.iter().any(|key| is_back(&key.id))
+        let is_reinstated = |id: &[u8; 8]| self.revoked_keys.contains_key(id) && !keys.contains(id);
+        !self.revoked_nodes.is_subset(&nodes) || list.keys.iter().any(|key| is_reinstated(&key.id))
     }
 
-    /// Whether the list in force lacks a revocation of `previous`, which it has succeeded: another CA host signed that one
-    /// during a partition, or a revoked certificate has long expired.
+    /// Returns whether this list lacks a revocation of its predecessor `previous`. That happens if another CA host
+    /// signed `previous` during a partition, or if a revoked certificate has long expired.
     #[must_use]
     pub fn lacks_revocations_of(&self, previous: &Self) -> bool {
         let lacks_serials =
@@ -281,28 +282,29 @@ impl Trust {
         self.roots.iter().map(|root| root.revoked.len()).sum()
     }
 
-    /// The list to pass on; `None` for [`Trust::bare`].
+    /// The signed list to forward to peers, or `None` for [`Trust::bare`].
     #[must_use]
     pub const fn signed(&self) -> Option<&SignedTrust> {
         self.signed.as_ref()
     }
 
-    /// Whether a peer may stay that showed these certificates in a handshake, its own first. The handshake may have been
-    /// long ago, or with what was trusted a moment ago: that they lead to an authority is therefore asked anew. A name alone
-    /// says too little. Whoever stole the key of an authority can name another after the one that takes its place, and would
-    /// stay when the stolen one has gone.
+    /// Checks a connected peer and the chain that it presented, leaf first, against this list.
+    ///
+    /// The chain is verified again, since the handshake may have used an earlier list. The issuer's name is not enough:
+    /// an attacker with a stolen CA key could name an intermediate after the next generation, and stay connected after
+    /// the stolen CA is retired.
     #[must_use]
     pub fn judge_shown(&self, peer: &PeerIdentity, chain: &[CertificateDer<'_>]) -> TrustDecision {
         match self.judge(peer) {
-            TrustDecision::Trusted if !leads_to(self, chain) => TrustDecision::UnknownAuthority,
+            TrustDecision::Trusted if !is_trusted_client(self, chain) => TrustDecision::UnknownAuthority,
             verdict => verdict,
         }
     }
 
-    /// Whether a holder may stay, by what its certificate says. Says nothing about who signed that.
+    /// Checks the fields of a peer's certificate against this list, without verifying its signature.
     ///
-    /// A generation above the newest that is known here is no reason against it: in a rotation of which this process has not
-    /// heard yet, an authority that is known signs that generation's own key.
+    /// A generation above the newest known one is accepted: during a rotation that has not reached this process yet, a
+    /// known CA cross-signs the new generation.
     #[must_use]
     pub fn judge(&self, peer: &PeerIdentity) -> TrustDecision {
         let newest = self.roots.last().map_or(0, |root| root.generation);
@@ -316,55 +318,55 @@ impl Trust {
         }
     }
 
-    /// The authorities' certificates, PEM, oldest first: what `ca.pem` holds.
+    /// The CA certificates in PEM, oldest first, as in `ca.pem`.
     #[must_use]
     pub fn authorities_pem(&self) -> String {
         pem::certificates(self.roots.iter().map(|root| &root.certificate))
     }
 
-    /// Whether a node has lost its id.
+    /// Returns whether a node id is revoked.
     #[must_use]
     pub fn has_revoked(&self, node: NodeId) -> bool {
         self.revoked_nodes.contains(&node)
     }
 
-    /// SHA-256 of the SPKI of the authority that signs new certificates, as tokens name it.
+    /// The fingerprint of the issuing CA, as in tokens: the SHA-256 of its SPKI.
     #[must_use]
     pub fn issuing_authority(&self) -> [u8; 32] {
         let newest = self.root(self.issuing).or(self.roots.last());
-        let facts = newest.and_then(|root| Facts::of(&root.certificate).ok());
-        facts.map_or([0; 32], |facts| facts.spki_sha256)
+        let parsed = newest.and_then(|root| ParsedCertificate::of(&root.certificate).ok());
+        parsed.map_or([0; 32], |parsed| parsed.spki_sha256)
     }
 
-    /// Whether the authority with this SHA-256 of its SPKI, as tokens name it, is one of those trusted here.
+    /// Returns whether the CA with this fingerprint, as in tokens, is trusted.
     #[must_use]
     pub fn has_authority(&self, spki_sha256: &[u8; 32]) -> bool {
-        let facts = self.roots.iter().filter_map(|root| Facts::of(&root.certificate).ok());
-        facts.map(|facts| facts.spki_sha256).any(|hash| hash == *spki_sha256)
+        let parsed = self.roots.iter().filter_map(|root| ParsedCertificate::of(&root.certificate).ok());
+        parsed.map(|parsed| parsed.spki_sha256).any(|hash| hash == *spki_sha256)
     }
 
-    /// Whether the authority with this SHA-256 of its SPKI is one of those trusted here, and has signed the list itself.
-    /// That it stands in a list proves nothing: whoever makes one can name whom he likes in it.
-    pub(crate) fn is_word_of(&self, spki_sha256: &[u8; 32]) -> bool {
+    /// Returns whether the CA with this fingerprint is in the list and has signed it. Being listed proves nothing,
+    /// since a forged list can include any CA.
+    pub(crate) fn is_signed_by(&self, spki_sha256: &[u8; 32]) -> bool {
         let Some(signed) = &self.signed else { return false };
-        let is_it =
-            |root: &&Root| Facts::of(&root.certificate).is_ok_and(|facts| facts.spki_sha256 == *spki_sha256);
-        let Some(root) = self.roots.iter().find(is_it) else { return false };
+        let has_fingerprint = |root: &&Root| {
+            ParsedCertificate::of(&root.certificate).is_ok_and(|parsed| parsed.spki_sha256 == *spki_sha256)
+        };
+        let Some(root) = self.roots.iter().find(has_fingerprint) else { return false };
         let bytes = signed_bytes(&signed.document);
         signed.signatures.iter().any(|one| root.has_signed(&bytes, &one.signature))
     }
 
-    /// Whether the authority that signs new certificates made a signature.
+    /// Verifies a signature with the issuing CA's key.
     pub(crate) fn has_issuer_signed(&self, bytes: &[u8], signature: &[u8]) -> bool {
         self.root(self.issuing).is_some_and(|root| root.has_signed(bytes, signature))
     }
 
-    /// The authority of a generation.
     fn root(&self, generation: u32) -> Option<&Root> {
         self.roots.iter().find(|root| root.generation == generation)
     }
 
-    /// Whether one of the authorities that are trusted here has signed.
+    /// Returns whether one of this list's CAs has signed the list `signed`.
     fn has_signed(&self, signed: &SignedTrust) -> bool {
         let bytes = signed_bytes(&signed.document);
         signed.signatures.iter().any(|signature| {
@@ -372,7 +374,7 @@ impl Trust {
         })
     }
 
-    /// Checks what a list holds. Who signed it is the caller's question.
+    /// Validates the contents of a list. The caller verifies its signature.
     fn read(list: TrustList, signed: &SignedTrust) -> Result<Self, TrustError> {
         check_count(list.authorities.len())?;
         check_keys(&list)?;
@@ -405,47 +407,48 @@ impl Trust {
 }
 
 impl Root {
-    /// An authority of which no revocation list is known.
+    /// Parses a CA certificate without a CRL.
     fn bare(certificate: CertificateDer<'static>) -> Result<(ClusterId, Self), TrustError> {
         let damaged = |text: &str| TrustError::Damaged(text.to_owned());
-        let facts = Facts::of(&certificate).map_err(|error| TrustError::Damaged(error.to_string()))?;
-        let cluster = facts.only_uri().ok().and_then(parse_cluster_uri).filter(|_| facts.is_authority);
+        let parsed =
+            ParsedCertificate::of(&certificate).map_err(|error| TrustError::Damaged(error.to_string()))?;
+        let cluster = parsed.only_uri().ok().and_then(parse_cluster_uri).filter(|_| parsed.is_authority);
         let cluster =
             cluster.ok_or_else(|| damaged("a certificate in it is not a cluster's CA certificate"))?;
-        if !facts.is_self_issued {
+        if !parsed.is_self_issued {
             return Err(damaged("the certificate of a CA in it was signed by another one"));
         }
-        let generation = generation_of(&facts.subject)
+        let generation = generation_of(&parsed.subject)
             .ok_or_else(|| damaged("a CA in it has no generation in its name"))?;
-        let public_key = facts.public_key;
+        let public_key = parsed.public_key;
         let crl = None;
         let crl_number = 0;
         let revoked = BTreeSet::new();
         Ok((cluster, Self { generation, certificate, crl, crl_number, revoked, public_key }))
     }
 
-    /// An authority as it stands in a list.
-    fn read(told: TrustedAuthority, cluster: ClusterId) -> Result<Self, TrustError> {
-        let (found, root) = Self::bare(told.certificate.into_vec().into())?;
+    /// Validates a CA's entry in a trust list, including its CRL.
+    fn read(entry: TrustedAuthority, cluster: ClusterId) -> Result<Self, TrustError> {
+        let (found, root) = Self::bare(entry.certificate.into_vec().into())?;
         if found != cluster {
             return Err(TrustError::OtherCluster { found, own: cluster });
         }
-        if root.generation != told.generation {
-            let text = format!("g{} is called g{} in its certificate", told.generation, root.generation);
+        if root.generation != entry.generation {
+            let text = format!("g{} is called g{} in its certificate", entry.generation, root.generation);
             return Err(TrustError::Damaged(text));
         }
-        let told = told.crl.into_vec();
-        let crl = crl::read(&told, &root.certificate).map_err(|reason| {
+        let der = entry.crl.into_vec();
+        let crl = crl::read(&der, &root.certificate).map_err(|reason| {
             TrustError::Damaged(format!("the revocation list of g{}: {reason}", root.generation))
         })?;
         if !root.has_signed(&crl.signed, &crl.signature) {
             let text = format!("the revocation list of g{} is not signed by it", root.generation);
             return Err(TrustError::Damaged(text));
         }
-        Ok(Self { crl: Some(told.into()), crl_number: crl.number, revoked: crl.serials, ..root })
+        Ok(Self { crl: Some(der.into()), crl_number: crl.number, revoked: crl.serials, ..root })
     }
 
-    /// Whether this authority's key made a signature.
+    /// Verifies a signature with this CA's key.
     fn has_signed(&self, bytes: &[u8], signature: &[u8]) -> bool {
         let key = signature::UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_ASN1, &self.public_key);
         key.verify(bytes, signature).is_ok()
@@ -487,7 +490,7 @@ fn check_order(roots: &[Root]) -> Result<(), TrustError> {
     }
 }
 
-/// Reads the document of a list, all of it and nothing behind it.
+/// Decodes a list's document. Rejects trailing bytes.
 fn decode(signed: &SignedTrust) -> Result<TrustList, TrustError> {
     if signed.document.len() > DOCUMENT_BYTES_MAX {
         return Err(TrustError::Damaged(format!("it is longer than {DOCUMENT_BYTES_MAX} bytes")));
@@ -511,17 +514,18 @@ fn hash(document: &[u8]) -> u64 {
     u64::from_be_bytes(*sha256(document).first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-/// The bytes that an authority signs for a model. They begin unlike a trust list's, so that neither passes for the other.
+/// The bytes that a CA signs for a model. The prefix differs from a trust list's, so the signatures are not
+/// interchangeable.
 pub(crate) fn signed_model(cluster: ClusterId, name: &ModelName, contents: ContentHash) -> Vec<u8> {
     format!("lineside model v1\0{cluster}\0{name}\0{contents}").into_bytes()
 }
 
-/// The bytes that an authority signs for a trust list's document.
+/// The bytes that a CA signs for a trust list's document.
 pub(crate) fn signed_bytes(document: &[u8]) -> Vec<u8> {
     [b"lineside trust list v1\0", document].concat()
 }
 
-/// Writes a list as the document that is signed.
+/// Encodes a list as the document that is signed.
 pub(crate) fn encode(list: &TrustList) -> Vec<u8> {
     rmp_serde::to_vec_named(list).expect("a trust list can be written")
 }

@@ -1,12 +1,12 @@
-//! One certificate for HTTPS with its key: from the authority's answer, and on the disk.
+//! An HTTPS certificate and its key: validation of the CA's response, and storage.
 //!
 //! ```text
-//!  DATA/web/   cert.pem   the certificate, and during a rotation what leads to the old authority
+//!  DATA/web/   cert.pem   the certificate, and during a rotation the cross-certificate
 //!              key.pem    its key
 //! ```
 //!
-//! The two are written one after the other. A power cut in between leaves a pair that does not fit; it is not used, and
-//! another certificate is asked for.
+//! The files are written in sequence. A power cut in between leaves a mismatched pair, which is ignored, and a new
+//! certificate is requested.
 
 use std::path::Path;
 
@@ -16,20 +16,20 @@ use zeroize::Zeroizing;
 
 use crate::{
     CertificateRequest, EnrolError, Identity, IdentityError, Renewal, Trust, TrustError,
-    chain::{CHAIN_MAX, serves_under},
+    chain::{CHAIN_MAX, is_trusted_server},
     csr,
     disk::{self, PUBLIC_MODE, SECRET_MODE},
     identity::files,
     names::generation_of,
     pem, provider,
     web_name::WebName,
-    x509::{Facts, since_1970, web_names},
+    x509::{ParsedCertificate, since_1970, web_names},
 };
 
 const CERTIFICATE: &str = "cert.pem";
 const KEY: &str = "key.pem";
 
-/// A certificate for HTTPS that the cluster's authority issued, with its key.
+/// An HTTPS certificate from the cluster's CA, with its private key.
 pub struct WebCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: Zeroizing<String>,
@@ -45,11 +45,11 @@ impl std::fmt::Debug for WebCertificate {
 }
 
 impl WebCertificate {
-    /// What came back for a request: for its key, for a server, and signed by an authority that `present` trusts, or that
-    /// the list which came along does.
+    /// Validates the CA's response to `request`, and combines it with the private key.
     ///
     /// # Errors
-    /// The response is not that.
+    /// The certificate is not a server certificate for the request's key, or its CA is trusted neither by `present` nor
+    /// by a valid newer list in the response.
     pub fn of(
         request: &CertificateRequest,
         present: &Identity,
@@ -60,9 +60,9 @@ impl WebCertificate {
         }
         let chain: Vec<_> =
             answer.certificates.iter().map(|one| CertificateDer::from(one.to_vec())).collect();
-        let facts = Facts::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
+        let parsed = ParsedCertificate::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
         let own = csr::read(&request.csr).expect("it was made or read before").key;
-        if rcgen::PublicKeyData::der_bytes(&own) != facts.public_key {
+        if rcgen::PublicKeyData::der_bytes(&own) != parsed.public_key {
             return Err(EnrolError::OtherKey);
         }
         let trust = match present.trust().succeed(&answer.trust) {
@@ -70,7 +70,7 @@ impl WebCertificate {
             Err(TrustError::Older { .. } | TrustError::SameNumber(_)) => present.trust().clone(),
             Err(error) => return Err(error.into()),
         };
-        if facts.is_authority || !facts.uris.is_empty() || !serves_under(&trust, &chain) {
+        if parsed.is_authority || !parsed.uris.is_empty() || !is_trusted_server(&trust, &chain) {
             return Err(EnrolError::NotSigned);
         }
         Ok(Self::read(chain, request.key.clone())?)
@@ -81,18 +81,18 @@ impl WebCertificate {
         key: Zeroizing<String>,
     ) -> Result<Self, crate::PeerIdentityError> {
         let leaf = chain.first().ok_or(crate::PeerIdentityError::NoCertificate)?;
-        let facts = Facts::of(leaf)?;
+        let parsed = ParsedCertificate::of(leaf)?;
         let names = web_names(leaf)?;
         let life =
-            Renewal { not_before: since_1970(facts.not_before), not_after: since_1970(facts.not_after) };
-        let generation = generation_of(&facts.issuer).unwrap_or(0);
+            Renewal { not_before: since_1970(parsed.not_before), not_after: since_1970(parsed.not_after) };
+        let generation = generation_of(&parsed.issuer).unwrap_or(0);
         Ok(Self { chain, key, names, life, generation })
     }
 
-    /// Keeps it in a directory of its own, private.
+    /// Saves the certificate and key in a dedicated, private directory.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The files cannot be written.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
         disk::make_private_subdirectory(directory).map_err(files::file(directory))?;
         let [key, certificate] = [KEY, CERTIFICATE].map(|name| directory.join(name));
@@ -101,60 +101,60 @@ impl WebCertificate {
         disk::write_whole(&certificate, text.as_bytes(), PUBLIC_MODE).map_err(files::file(&certificate))
     }
 
-    /// What [`WebCertificate::store`] kept; `None` when there is nothing that can be used: another one is asked for then.
+    /// Loads the certificate that [`WebCertificate::store`] saved. Returns `None` if it is missing or unusable, in
+    /// which case the caller requests a new one.
     ///
     /// # Errors
-    /// The files are there and cannot be read, or others can read the key.
+    /// The files exist but cannot be read, or other users can read the key.
     pub fn load(directory: &Path) -> Result<Option<Self>, IdentityError> {
         let [key, certificate] = [KEY, CERTIFICATE].map(|name| directory.join(name));
         if !disk::is_there(&key).map_err(files::file(&key))? {
             return Ok(None);
         }
         let key = files::read_secret(&key)?;
-        let Some(certificate) = files::read_if_there(&certificate)? else { return Ok(None) };
+        let Some(certificate) = files::read_if_exists(&certificate)? else { return Ok(None) };
         let Ok(chain) = pem::read_certificates(&certificate) else { return Ok(None) };
         let key = Zeroizing::new(String::from_utf8_lossy(&key).into_owned());
         let Ok(read) = Self::read(chain, key) else { return Ok(None) };
-        Ok(Some(read).filter(Self::fits))
+        Ok(Some(read).filter(Self::key_matches))
     }
 
-    /// Whether the key is that of the certificate.
-    fn fits(&self) -> bool {
+    fn key_matches(&self) -> bool {
         let Ok(key) = PrivateKeyDer::from_pem_slice(self.key.as_bytes()) else { return false };
         let Ok(key) = provider().key_provider.load_private_key(key) else { return false };
         rustls::sign::CertifiedKey::new(self.chain.clone(), key).keys_match().is_ok()
     }
 
-    /// The certificate, and behind it what leads to the authorities.
+    /// The certificate, followed by its intermediates.
     #[must_use]
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.chain.clone()
     }
 
-    /// Its key.
+    /// The private key.
     ///
     /// # Panics
-    /// Never: the key was read before.
+    /// Never: the key was generated or parsed earlier.
     #[must_use]
     pub fn key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("it was made or read before")
     }
 
-    /// What it is good for.
+    /// The names that the certificate is valid for.
     #[must_use]
     pub fn names(&self) -> &[WebName] {
         &self.names
     }
 
-    /// From when to when.
+    /// The certificate's validity period and renewal schedule.
     #[must_use]
     pub const fn life(&self) -> Renewal {
         self.life
     }
 
-    /// Whether it leads to an authority that is trusted, of the generation that signs now.
+    /// Returns whether the certificate chains to a trusted CA, and is from the issuing generation or a later one.
     #[must_use]
     pub fn is_of(&self, trust: &Trust) -> bool {
-        trust.issuing() <= self.generation && serves_under(trust, &self.chain)
+        trust.issuing() <= self.generation && is_trusted_server(trust, &self.chain)
     }
 }

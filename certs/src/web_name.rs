@@ -1,21 +1,23 @@
-//! Certificates for HTTPS: the names that the cluster's authority may speak for, and the certificates themselves.
+//! The names for which the cluster's CA may issue HTTPS certificates.
 //!
-//! Clients over HTTPS put the authority into their list of those that they trust. So that this can never be turned
-//! against them, it may speak for private names and addresses alone. For names the rule is kept twice: whoever has the key
-//! signs no other, and the authority's own certificate says so (name constraints), which clients check.
+//! HTTPS clients add the CA to their trust store. So that it cannot impersonate public sites to them, it is restricted
+//! to private names and addresses. For DNS names this is enforced twice: by the CA host when it signs, and by name
+//! constraints in the CA certificate, which clients check.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
-/// Domains of names that no public name server knows: each is reserved for local use, or withheld from the public root
-/// for good because so many use it. `localhost` is a name itself; of the others, names below them. Not `internal`, where
-/// the names of all clusters' members are: what cannot be told apart by name constraints is left alone.
+/// The domains that public DNS does not resolve. Each is reserved for local use, or permanently withheld from the root
+/// zone because of widespread private use.
+///
+/// `localhost` is valid by itself, and the others only as a suffix. `internal` is excluded: it contains the member
+/// names of all clusters, which name constraints could not separate from the rest.
 pub(crate) const DOMAINS: [&str; 7] = ["localhost", "local", "lan", "home.arpa", "home", "corp", "intranet"];
 
-/// Where the names are that members have for each other. Whoever could have a certificate for one of these would be taken
-/// for the authority's machine by joiners.
+/// The domain of the members' server names. Joiners would mistake a server with an HTTPS certificate for such a name
+/// for a CA host.
 const MEMBERS_DOMAIN: &str = "internal";
 
-/// Addresses that routers on the internet do not carry: private, loopback, link-local.
+/// The networks that are not routed on the internet: private, loopback and link-local.
 pub(crate) const NETWORKS: [(IpAddr, u8); 8] = [
     (v4(10, 0), 8),
     (v4(172, 16), 12),
@@ -31,20 +33,20 @@ const fn v4(first: u8, second: u8) -> IpAddr {
     IpAddr::V4(std::net::Ipv4Addr::new(first, second, 0, 0))
 }
 
-/// Longest DNS name, and longest of its labels, in characters: DNS's own limits.
+/// The DNS limits for a name and for one label, in characters.
 const NAME_CHARS_MAX: usize = 253;
 const LABEL_CHARS_MAX: usize = 63;
 
-/// A name in a certificate for HTTPS: one that the authority may speak for.
+/// A name for which the CA may issue an HTTPS certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WebName {
-    /// An address of a private network, of this machine, or of its link.
+    /// A private, loopback or link-local IP address.
     Address(IpAddr),
-    /// `localhost`, or a name below a private domain; lower case.
+    /// `localhost` or a name under a private domain, in lower case.
     Dns(String),
 }
 
-/// A text that is no name which the authority speaks for.
+/// The error for a name that the CA does not certify.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{name:?} cannot be in a certificate of the cluster: {reason}; use addresses of private networks, localhost, or names \
@@ -76,7 +78,7 @@ impl FromStr for WebName {
             return Err(refused("names under .internal are reserved for connections between members"));
         }
         if !name.contains('.') && name != "localhost" {
-            // Name constraints know domains and what is below them: one that allowed this would allow all names.
+            // Name constraints match by suffix, so one that permitted single-label names would permit all names.
             return Err(refused("a single-label name could be a public one; add .local, for example"));
         }
         if DOMAINS.iter().any(|domain| is_below(&name, domain)) && !is_only_a_domain(&name) {
@@ -88,8 +90,7 @@ impl FromStr for WebName {
 }
 
 impl WebName {
-    /// Whether every machine means itself by it.
-    pub(crate) fn is_own_machine(&self) -> bool {
+    pub(crate) fn is_loopback(&self) -> bool {
         match self {
             Self::Address(address) => address.is_loopback(),
             Self::Dns(name) => is_below(name, "localhost"),
@@ -106,7 +107,7 @@ impl fmt::Display for WebName {
     }
 }
 
-/// Whether a name is a domain or one below it.
+/// Returns whether `name` is `domain` or a subdomain of it.
 pub(crate) fn is_below(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|head| head.is_empty() || head.ends_with('.'))
 }
@@ -130,7 +131,7 @@ fn is_private(address: IpAddr) -> bool {
     NETWORKS.iter().any(|(network, prefix)| bits(*network, *prefix) == bits(address, *prefix))
 }
 
-/// The first bits of an address, with what kind it is: networks of the other kind are never the same.
+/// Returns whether an address is IPv6, and its first `prefix` bits. The flag keeps the two families from matching.
 fn bits(address: IpAddr, prefix: u8) -> (bool, u128) {
     let of = |value: u128, width: u32| value.checked_shr(width - u32::from(prefix).min(width)).unwrap_or(0);
     match address {

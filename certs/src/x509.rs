@@ -1,4 +1,4 @@
-//! Reads X.509: the one place that knows how a certificate is laid out.
+//! X.509 parsing, which hides the structure of certificates from the other modules.
 
 use std::{
     net::IpAddr,
@@ -15,17 +15,17 @@ use x509_parser::{
 
 use crate::web_name::{WebName, is_below};
 
-/// What a certificate says. Nothing is judged here: not who signed it, not whether it is still valid.
-pub(crate) struct Facts {
+/// The fields of a certificate. Neither its signature nor its validity period is checked.
+pub(crate) struct ParsedCertificate {
     /// The common name of the holder; empty when there is none.
     pub(crate) subject: String,
     /// The common name of the signer; empty when there is none.
     pub(crate) issuer: String,
-    /// Lower-case hexadecimal.
+    /// The serial number, in lower-case hexadecimal.
     pub(crate) serial: String,
     /// The URI names, in the certificate's order.
     pub(crate) uris: Vec<String>,
-    /// Whether it may sign others.
+    /// Whether this is a CA certificate.
     pub(crate) is_authority: bool,
     /// Seconds since 1970.
     pub(crate) not_before: u64,
@@ -33,15 +33,14 @@ pub(crate) struct Facts {
     pub(crate) not_after: u64,
     /// The bytes of the public key.
     pub(crate) public_key: Vec<u8>,
-    /// SHA-256 of the whole SPKI: what a token says of an authority.
+    /// The SHA-256 of the SPKI, which is the fingerprint by which a token pins a CA.
     pub(crate) spki_sha256: [u8; 32],
-    /// Whether holder and signer have one name: an authority's own certificate, not one that another signed
-    /// for it.
+    /// Whether subject and issuer are equal, as in a root certificate but not in a cross-certificate.
     pub(crate) is_self_issued: bool,
 }
 
-impl Facts {
-    /// Reads one certificate, and nothing behind it.
+impl ParsedCertificate {
+    /// Parses a certificate. Rejects trailing bytes.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerIdentityError> {
         let unreadable = |error: String| PeerIdentityError::Unreadable(error);
         let (rest, parsed) =
@@ -81,7 +80,7 @@ impl Facts {
     }
 }
 
-/// The names of a certificate for HTTPS. Those that the authority never gives are left out.
+/// Returns the names in an HTTPS certificate, omitting any that the CA would not certify.
 pub(crate) fn web_names(certificate: &CertificateDer<'_>) -> Result<Vec<WebName>, PeerIdentityError> {
     let unreadable = |error: String| PeerIdentityError::Unreadable(error);
     let (_, parsed) =
@@ -96,7 +95,7 @@ pub(crate) fn web_names(certificate: &CertificateDer<'_>) -> Result<Vec<WebName>
     Ok(names.collect())
 }
 
-/// Whether an authority may speak for a name, by its own certificate. One that says nothing of names of that kind may.
+/// Returns whether a CA's name constraints permit `name`. A name type without constraints is permitted.
 pub(crate) fn permits(authority: &CertificateDer<'_>, name: &WebName) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(authority) else { return false };
     let constraints = parsed.extensions().iter().find_map(|one| match one.parsed_extension() {
@@ -106,7 +105,9 @@ pub(crate) fn permits(authority: &CertificateDer<'_>, name: &WebName) -> bool {
     let permitted = constraints.and_then(|constraints| constraints.permitted_subtrees.as_ref());
     let mut of_kind = permitted.into_iter().flatten().filter_map(|subtree| match (&subtree.base, name) {
         (GeneralName::DNSName(domain), WebName::Dns(name)) => Some(is_below(name, domain)),
-        (GeneralName::IPAddress(network), WebName::Address(address)) => Some(holds(network, *address)),
+        (GeneralName::IPAddress(network), WebName::Address(address)) => {
+            Some(network_contains(network, *address))
+        }
         _ => None,
     });
     match of_kind.next() {
@@ -120,8 +121,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|| <[u8; 16]>::try_from(bytes).map(IpAddr::from).ok())
 }
 
-/// Whether a network (an address and a mask of the same length) holds an address.
-fn holds(network: &[u8], address: IpAddr) -> bool {
+/// Returns whether `network`, an address followed by a mask of the same length, contains `address`.
+fn network_contains(network: &[u8], address: IpAddr) -> bool {
     let bytes = match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
@@ -140,17 +141,17 @@ fn common_name(name: &X509Name<'_>) -> String {
     name.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or("").to_owned()
 }
 
-/// A moment before 1970 counts as 1970.
+/// Converts to seconds since 1970, saturating at 0.
 fn seconds(at: ASN1Time) -> u64 {
     u64::try_from(at.timestamp()).unwrap_or(0)
 }
 
-/// The moment, of X.509's resolution.
+/// Converts from seconds since 1970, which is the resolution of X.509.
 pub(crate) fn since_1970(seconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
 }
 
-/// A moment as people read it, in UTC: `2026-11-24 10:07 UTC`.
+/// Formats a time for messages: `2026-11-24 10:07 UTC`.
 pub(crate) fn readable(at: SystemTime) -> String {
     let seconds = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let Some(at) = i64::try_from(seconds).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok())
@@ -164,19 +165,19 @@ pub(crate) fn readable(at: SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", at.hour(), at.minute())
 }
 
-/// Why a certificate names no member.
+/// The reason why a certificate does not identify a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerIdentityError {
-    /// There is none.
+    /// The chain is empty.
     #[error("there is no certificate")]
     NoCertificate,
-    /// It cannot be read.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
-    /// It has none or several URI names.
+    /// The certificate does not have exactly one URI name.
     #[error("the certificate has {0} URI names; a member's has exactly one: it was not issued by lineside")]
     UriCount(usize),
-    /// Its URI is no member's.
+    /// The certificate's URI name is not a member's.
     #[error("{0:?} is not a member name: expected spiffe://<cluster id>/<role>/<node id>")]
     NotAMember(String),
 }
@@ -189,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// An authority that may speak for these alone.
+    /// Creates a CA certificate with these name constraints.
     fn authority(permitted: Vec<GeneralSubtree>) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

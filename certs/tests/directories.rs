@@ -1,4 +1,4 @@
-//! What is on disk: private, whole, never replaced, and clear about what is wrong.
+//! Identity directories: permissions, integrity, protection from overwriting, and error messages.
 
 use std::{
     fs,
@@ -157,7 +157,7 @@ fn an_empty_data_directory_of_our_own_is_made_private() {
 fn a_bundle_that_lost_its_end_is_named_wherever_it_was_cut() {
     let machine = Machine::fresh();
     machine.start().unwrap();
-    // Two authorities, as during a rotation; the list of the cluster is not here to make up for one that is lost.
+    // Use two CAs, as during a rotation, and no trust list that could make up for a missing one.
     fs::remove_file(machine.file("trust.bin")).unwrap();
     let authority = Authority::load(&machine.data.path().join("ca")).unwrap();
     authority.rotation_start(wall_clock()).unwrap();

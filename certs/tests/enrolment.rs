@@ -1,4 +1,4 @@
-//! The first certificate: by a token, and on a USB stick.
+//! Enrolment with a token, and offline with files.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
@@ -30,7 +30,7 @@ impl Plant {
         self.authority.create_token(&order, wall_clock()).unwrap().at(vec!["127.0.0.1:7443".to_owned()])
     }
 
-    /// What `certs sign` answers to the request in a file.
+    /// Signs a PEM request, as `certs sign` does.
     fn signed(&self, request: &str) -> Enrolled {
         let subject = Subject::new(Role::Client, "camera-4");
         self.authority.sign(&request_from_pem(request).unwrap(), &subject, wall_clock()).unwrap()
@@ -46,8 +46,8 @@ fn one_line_makes_a_member() {
     let request = CertificateRequest::new();
     let exporter = [3; 32];
     let params: JoinParams = request.join_params(&token, Role::Node, "press", &exporter);
-    let answer = plant.authority.join(&params, &exporter, "10.0.0.7", wall_clock()).unwrap();
-    let issued = request.complete(&answer, Some(token.authority())).unwrap();
+    let response = plant.authority.join(&params, &exporter, "10.0.0.7", wall_clock()).unwrap();
+    let issued = request.complete(&response, Some(token.authority())).unwrap();
     Identity::store(&plant.place("press"), &issued).unwrap();
 
     let press = Identity::load(&plant.place("press")).unwrap();
@@ -62,10 +62,10 @@ fn an_answer_of_another_authority_than_the_tokens_is_refused() {
     let elsewhere = Plant::new();
     let token = plant.token();
     let request = CertificateRequest::new();
-    let answer = elsewhere.signed(&request.pem());
-    assert_eq!(request.complete(&answer, Some(token.authority())).err(), Some(EnrolError::OtherAuthority));
-    // And one whose list is another cluster's than its certificate.
-    let mixed = Enrolled { trust: plant.signed(&request.pem()).trust, ..answer };
+    let response = elsewhere.signed(&request.pem());
+    assert_eq!(request.complete(&response, Some(token.authority())).err(), Some(EnrolError::OtherAuthority));
+    // The trust list and the certificate are from different clusters.
+    let mixed = Enrolled { trust: plant.signed(&request.pem()).trust, ..response };
     assert_eq!(request.complete(&mixed, Some(token.authority())).err(), Some(EnrolError::NotSigned));
 }
 
@@ -74,29 +74,32 @@ fn a_machine_without_a_network_is_enrolled_by_files() {
     let plant = Plant::new();
     let stick = plant.place("camera");
     CertificateRequest::new().store(&stick).unwrap();
-    let answer = enrolled_to_pem(&plant.signed(&fs::read_to_string(stick.join("request.pem")).unwrap()));
+    let response = enrolled_to_pem(&plant.signed(&fs::read_to_string(stick.join("request.pem")).unwrap()));
 
     let request = CertificateRequest::load(&stick).unwrap();
-    let issued = request.complete(&enrolled_from_pem(&answer).unwrap(), None).unwrap();
+    let issued = request.complete(&enrolled_from_pem(&response).unwrap(), None).unwrap();
     Identity::store(&plant.place("identity"), &issued).unwrap();
     CertificateRequest::remove(&stick).unwrap();
     assert_eq!(fs::read_dir(&stick).unwrap().count(), 0);
     let camera = Identity::load(&plant.place("identity")).unwrap();
     assert_eq!((camera.name(), camera.role()), ("camera-4", Role::Client));
 
-    // The answer for one machine is of no use on another.
+    // The response for one machine is useless on another.
     let other = CertificateRequest::new();
-    assert_eq!(other.complete(&enrolled_from_pem(&answer).unwrap(), None).err(), Some(EnrolError::OtherKey));
+    assert_eq!(
+        other.complete(&enrolled_from_pem(&response).unwrap(), None).err(),
+        Some(EnrolError::OtherKey)
+    );
 }
 
 #[test]
 fn an_answer_survives_the_file_also_during_a_rotation() {
     let plant = Plant::new();
     plant.authority.rotation_start(wall_clock()).unwrap();
-    let answer = plant.signed(&CertificateRequest::new().pem());
-    assert_eq!(answer.certificates.len(), 2, "the new authority's key, signed by the old one, goes along");
-    let read = enrolled_from_pem(&enrolled_to_pem(&answer)).unwrap();
-    assert_eq!((read.certificates, read.trust, read.now), (answer.certificates, answer.trust, 0));
+    let response = plant.signed(&CertificateRequest::new().pem());
+    assert_eq!(response.certificates.len(), 2, "the new authority's key, signed by the old one, goes along");
+    let read = enrolled_from_pem(&enrolled_to_pem(&response)).unwrap();
+    assert_eq!((read.certificates, read.trust, read.now), (response.certificates, response.trust, 0));
 }
 
 #[test]
@@ -107,12 +110,12 @@ fn a_damaged_answer_is_refused_wherever_it_was_cut() {
     for length in (0..whole.len() - 1).step_by(3) {
         assert!(enrolled_from_pem(&whole[..length]).is_err(), "cut at {length}");
     }
-    // One character within a block is another one.
+    // Change one character within a block.
     for at in (40..whole.len()).step_by(97) {
         let other = if &whole[at..=at] == "A" { "B" } else { "A" };
         let mut damaged = whole.clone();
         damaged.replace_range(at..=at, other);
-        let read = enrolled_from_pem(&damaged).and_then(|answer| request.complete(&answer, None));
+        let read = enrolled_from_pem(&damaged).and_then(|response| request.complete(&response, None));
         assert!(read.is_err(), "changed at {at}");
     }
     let twice = whole.clone() + &whole;
@@ -195,7 +198,7 @@ fn a_client_identity_is_one_pair_of_files() {
     let camera = Identity::load_pair(&certificate, &key).unwrap();
     assert_eq!((camera.name(), camera.trust().stamp().number), ("camera-4", 0));
 
-    // Without the authorities nobody could be believed.
+    // Without CA certificates, no peer could be verified.
     fs::write(&certificate, &issued.certificate).unwrap();
     let error = Identity::load_pair(&certificate, &key).unwrap_err();
     assert!(
@@ -214,8 +217,8 @@ fn an_answer_and_the_key_of_its_request_are_a_pair_too() {
     let plant = Plant::new();
     let place = plant.place("camera");
     CertificateRequest::new().store(&place).unwrap();
-    let answer = plant.signed(&fs::read_to_string(place.join("request.pem")).unwrap());
-    fs::write(place.join("answer.pem"), enrolled_to_pem(&answer)).unwrap();
+    let response = plant.signed(&fs::read_to_string(place.join("request.pem")).unwrap());
+    fs::write(place.join("answer.pem"), enrolled_to_pem(&response)).unwrap();
     let camera = Identity::load_pair(&place.join("answer.pem"), &place.join("request.key")).unwrap();
     assert_eq!(camera.name(), "camera-4");
     assert!(0 < camera.trust().stamp().number);

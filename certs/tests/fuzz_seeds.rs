@@ -1,7 +1,7 @@
 //! The fuzz targets of certificates, tokens and enrolment, on stable: see `tests/fuzz/src/stable.rs`.
 //!
-//! Keys and signatures differ each time they are made, so seeds with certificates are not compared with what would be made
-//! now: they have to be what their names say.
+//! Keys and signatures are random, so seeds with certificates are not compared with regenerated ones. Each must only
+//! parse as its name indicates.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ mod certs;
 #[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 
-/// Neighbours that each target tries: a second or two in an unoptimised build.
+/// The number of mutations per target, which takes a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 20_000;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
@@ -54,10 +54,10 @@ fn every_seed_and_its_neighbours_pass_the_enrolment_target() {
 fn the_seeds_of_tokens_are_the_lines_that_people_paste() {
     let wanted = tokens();
     stable::write_if_wished("token", &wanted);
-    let there = stable::seeds("token");
+    let stored = stable::seeds("token");
     for (name, bytes) in wanted {
         assert_eq!(
-            there.get(&name),
+            stored.get(&name),
             Some(&bytes),
             "tests/fuzz/seeds/token/{name}; {}=1 writes it anew",
             stable::WRITE
@@ -71,9 +71,9 @@ fn the_seeds_of_tokens_are_the_lines_that_people_paste() {
 fn the_seeds_of_identities_are_what_their_names_say() {
     let wanted = identities();
     stable::write_if_wished("identity", &wanted);
-    let there = stable::seeds("identity");
+    let stored = stable::seeds("identity");
     for name in wanted.keys() {
-        let bytes = there.get(name).unwrap_or_else(|| panic!("{name}: {}=1 writes it", stable::WRITE));
+        let bytes = stored.get(name).unwrap_or_else(|| panic!("{name}: {}=1 writes it", stable::WRITE));
         let certificate = CertificateDer::from(&bytes[..]);
         let is = match name.split_once('-').unwrap().0 {
             "leaf" => peer_identity(&[certificate]).is_ok(),
@@ -95,9 +95,9 @@ fn the_seeds_of_identities_are_what_their_names_say() {
 fn the_seeds_of_enrolments_are_what_their_names_say() {
     let wanted = enrolments();
     stable::write_if_wished("enrolment", &wanted);
-    let there = stable::seeds("enrolment");
+    let stored = stable::seeds("enrolment");
     for name in wanted.keys() {
-        let bytes = there.get(name).unwrap_or_else(|| panic!("{name}: {}=1 writes it", stable::WRITE));
+        let bytes = stored.get(name).unwrap_or_else(|| panic!("{name}: {}=1 writes it", stable::WRITE));
         let is = match name.split_once('-').unwrap().0 {
             "join" => decode_part::<JoinParams>(bytes).is_ok(),
             "renew" => decode_part::<RenewParams>(bytes).is_ok(),
@@ -157,7 +157,7 @@ fn tokens() -> BTreeMap<String, Vec<u8>> {
     good.chain(broken.map(|(name, text)| (format!("broken-{name}"), text.into_bytes()))).collect()
 }
 
-/// A cluster at work, with a node that was revoked and a rotation that runs.
+/// A CA that generates seeds.
 struct TestCa {
     _home: tempfile::TempDir,
     authority: Authority,
@@ -277,17 +277,17 @@ fn enrolments() -> BTreeMap<String, Vec<u8>> {
     seeds
 }
 
-/// A request that wants to be an authority, an administrator, and more.
+/// Builds a CSR that requests certificate signing, the admin role and extra names.
 fn greedy(key: &KeyPair) -> Vec<u8> {
-    let mut wishes = CertificateParams::new(["press.example".to_owned(), "10.0.0.7".to_owned()]).unwrap();
+    let mut params = CertificateParams::new(["press.example".to_owned(), "10.0.0.7".to_owned()]).unwrap();
     let admin = "spiffe://c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1/admin/dededededededededededededededede";
-    wishes.subject_alt_names.push(SanType::URI(admin.try_into().unwrap()));
-    wishes.distinguished_name.push(DnType::CommonName, "root");
-    wishes.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    wishes.serialize_request(key).unwrap().der().to_vec()
+    params.subject_alt_names.push(SanType::URI(admin.try_into().unwrap()));
+    params.distinguished_name.push(DnType::CommonName, "root");
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params.serialize_request(key).unwrap().der().to_vec()
 }
 
-/// An authority with the key of the fuzz target, so that what is changed can be signed again.
+/// Creates a CA with the fuzz target's key, so that mutated lists can be re-signed.
 fn authority(generation: u32) -> TrustedAuthority {
     let key =
         KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8()), &PKCS_ECDSA_P256_SHA256);

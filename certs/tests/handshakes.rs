@@ -1,4 +1,4 @@
-//! Who can meet whom: real handshakes between two sides in memory.
+//! Peer authentication in real, in-memory TLS handshakes.
 
 use std::{
     fs,
@@ -45,23 +45,23 @@ impl Cluster {
     }
 }
 
-struct Meeting {
+struct Connections {
     client: ClientConnection,
     server: ServerConnection,
 }
 
-/// Lets the two sides talk until both are done, or one refuses.
-fn meet(dialling: &Identity, answering: &Identity, name: &str) -> Result<Meeting, rustls::Error> {
-    meet_with(client_config(dialling, ALPN).unwrap(), answering, name)
+/// Runs a handshake until it completes or either side rejects it.
+fn handshake(dialling: &Identity, accepting: &Identity, name: &str) -> Result<Connections, rustls::Error> {
+    handshake_with(client_config(dialling, ALPN).unwrap(), accepting, name)
 }
 
-fn meet_with(
+fn handshake_with(
     dialling: Arc<ClientConfig>,
-    answering: &Identity,
+    accepting: &Identity,
     name: &str,
-) -> Result<Meeting, rustls::Error> {
+) -> Result<Connections, rustls::Error> {
     let mut client = ClientConnection::new(dialling, name.to_owned().try_into().unwrap())?;
-    let mut server = ServerConnection::new(server_config(answering, ALPN).unwrap())?;
+    let mut server = ServerConnection::new(server_config(accepting, ALPN).unwrap())?;
     for _ in 0..10 {
         let mut wire = Vec::new();
         client.write_tls(&mut wire).unwrap();
@@ -74,7 +74,7 @@ fn meet_with(
         accepted?;
     }
     assert!(!client.is_handshaking() && !server.is_handshaking());
-    Ok(Meeting { client, server })
+    Ok(Connections { client, server })
 }
 
 fn own_name(identity: &Identity) -> String {
@@ -86,13 +86,13 @@ fn members_of_one_cluster_meet_and_know_each_other() {
     let cluster = Cluster::new("floor");
     let press = cluster.member(Role::Node, "press");
     let gateway = cluster.member(Role::Gateway, "gateway");
-    let meeting = meet(&gateway, &press, &own_name(&press)).unwrap();
+    let connections = handshake(&gateway, &press, &own_name(&press)).unwrap();
 
-    let seen = peer_identity(meeting.server.peer_certificates().unwrap()).unwrap();
+    let seen = peer_identity(connections.server.peer_certificates().unwrap()).unwrap();
     assert_eq!((seen.node, seen.role, seen.name.as_str()), (gateway.node(), Role::Gateway, "gateway"));
-    let seen = peer_identity(meeting.client.peer_certificates().unwrap()).unwrap();
+    let seen = peer_identity(connections.client.peer_certificates().unwrap()).unwrap();
     assert_eq!((seen.node, seen.cluster), (press.node(), cluster.authority.cluster()));
-    meet(&gateway, &press, &server_name_of_any_member(press.cluster())).unwrap();
+    handshake(&gateway, &press, &server_name_of_any_member(press.cluster())).unwrap();
 }
 
 #[test]
@@ -100,12 +100,12 @@ fn a_handshake_is_tls_13_post_quantum_and_leaves_nothing_to_resume() {
     let cluster = Cluster::new("floor");
     let press = cluster.member(Role::Node, "press");
     let gateway = cluster.member(Role::Gateway, "gateway");
-    let Meeting { client, .. } = meet(&gateway, &press, &own_name(&press)).unwrap();
+    let Connections { client, .. } = handshake(&gateway, &press, &own_name(&press)).unwrap();
     assert_eq!(client.protocol_version(), Some(ProtocolVersion::TLSv1_3));
     assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519MLKEM768);
     assert_eq!(client.tls13_tickets_received(), 0);
 
-    // The same settings once more, as a process that comes back: a full handshake again.
+    // Reconnecting with the same configuration still takes a full handshake.
     let dial = client_config(&gateway, ALPN).unwrap();
     let accept = server_config(&press, ALPN).unwrap();
     for _ in 0..2 {
@@ -132,10 +132,10 @@ fn another_clusters_certificate_is_refused_on_both_sides() {
     let theirs = Cluster::new("floor");
     let press = ours.member(Role::Node, "press");
     let stranger = theirs.member(Role::Node, "stranger");
-    // The dialler notices first when the name fits no member of its own cluster.
-    let refused = meet(&stranger, &press, &own_name(&press)).err().unwrap();
+    // The client fails first, since the name matches no member of its own cluster.
+    let refused = handshake(&stranger, &press, &own_name(&press)).err().unwrap();
     assert!(matches!(refused, rustls::Error::InvalidCertificate(_)), "{refused}");
-    let refused = meet(&press, &stranger, &own_name(&stranger)).err().unwrap();
+    let refused = handshake(&press, &stranger, &own_name(&stranger)).err().unwrap();
     assert!(matches!(refused, rustls::Error::InvalidCertificate(_)), "{refused}");
     assert!(Refusal::from_alert(48).to_string().contains("different clusters"));
 }
@@ -146,7 +146,7 @@ fn a_member_that_answers_in_anothers_place_is_refused() {
     let press = cluster.member(Role::Node, "press");
     let weld = cluster.member(Role::Node, "weld");
     let gateway = cluster.member(Role::Gateway, "gateway");
-    assert!(meet(&gateway, &weld, &own_name(&press)).is_err());
+    assert!(handshake(&gateway, &weld, &own_name(&press)).is_err());
 }
 
 #[test]
@@ -154,21 +154,21 @@ fn a_client_cannot_pose_as_a_member() {
     let cluster = Cluster::new("floor");
     let client = cluster.member(Role::Client, "plc");
     let gateway = cluster.member(Role::Gateway, "gateway");
-    meet(&client, &gateway, &own_name(&gateway)).unwrap();
-    assert!(meet(&gateway, &client, &own_name(&client)).is_err());
-    assert!(meet(&gateway, &client, &server_name_of_any_member(client.cluster())).is_err());
+    handshake(&client, &gateway, &own_name(&gateway)).unwrap();
+    assert!(handshake(&gateway, &client, &own_name(&client)).is_err());
+    assert!(handshake(&gateway, &client, &server_name_of_any_member(client.cluster())).is_err());
 }
 
 #[test]
 fn a_member_cannot_pose_as_one_that_has_the_authoritys_key() {
     let cluster = Cluster::new("floor");
     let issued = cluster.authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
-    // It shows what a holder of the key shows: its certificate, and the authority's behind it.
+    // Like a CA host, the member presents its certificate followed by the CA's.
     let certificate = issued.certificate.clone() + &cluster.authority.certificate();
     let press = Identity::of(&Issued { certificate, ..issued }).unwrap();
     let expected = cluster.authority.fingerprint();
     let (joining, presented) = join_client_config(&expected, &Clock::system(), ALPN[0]).unwrap();
-    let refused = meet_with(joining, &press, &join_server_name(&expected)).err().unwrap();
+    let refused = handshake_with(joining, &press, &join_server_name(&expected)).err().unwrap();
     assert_eq!(refused, CertificateError::ApplicationVerificationFailure.into());
     assert_eq!(presented.instead(), None, "the authority is the right one");
 }
@@ -181,7 +181,7 @@ fn an_authority_can_sign_for_names_of_its_own_cluster_alone() {
     let issuer = Issuer::from_ca_cert_pem(&authority, KeyPair::from_pem(&key).unwrap()).unwrap();
     let own = format!("{}.lineside.internal", cluster.authority.cluster());
     let other = format!("{}.lineside.internal", Cluster::new("floor").authority.cluster());
-    for (domain, is_taken) in
+    for (domain, is_accepted) in
         [(own.as_str(), true), (&other, false), ("internal", false), ("example.org", false)]
     {
         let mut params = CertificateParams::new([format!("press.{domain}")]).unwrap();
@@ -193,7 +193,7 @@ fn an_authority_can_sign_for_names_of_its_own_cluster_alone() {
         let certificate = params.signed_by(&key, &issuer).unwrap().pem();
         let key = key.serialize_pem().into();
         let identity = Identity::of(&Issued { certificate, key, authority: authority.clone(), trust: None });
-        assert_eq!(identity.is_ok(), is_taken, "{domain}");
+        assert_eq!(identity.is_ok(), is_accepted, "{domain}");
     }
 }
 
@@ -204,8 +204,8 @@ fn an_expired_certificate_can_be_shown_and_is_refused() {
     let press = cluster.member_since(Role::Node, "press", long_ago);
     let gateway = cluster.member(Role::Gateway, "gateway");
     assert_eq!(press.expires_in(wall_clock()), None);
-    assert!(meet(&gateway, &press, &own_name(&press)).is_err());
-    assert!(meet(&press, &gateway, &own_name(&gateway)).is_err());
+    assert!(handshake(&gateway, &press, &own_name(&press)).is_err());
+    assert!(handshake(&press, &gateway, &own_name(&gateway)).is_err());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What `docs/PROTOCOL.md` says of tokens, proofs and stamps, computed; the wire's own tests compare its frames.
+//! Recomputes the tokens, proofs and stamps in `docs/PROTOCOL.md`. The tests of `lineside-wire` check its frames.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use lineside_wire::Role;
 const DOCUMENT: &str = include_str!("../../docs/PROTOCOL.md");
 const FRAMES: &str = include_str!("../../common/wire/tests/samples/frames.md");
 
-/// Where the limits of joining are decided.
+/// The source files that define the limits of joining.
 const SOURCES: [&str; 5] = [
     include_str!("../../common/mesh/src/enrol.rs"),
     include_str!("../../common/mesh/src/enrol/server.rs"),
@@ -18,8 +18,8 @@ const SOURCES: [&str; 5] = [
     include_str!("../src/authority/registry.rs"),
 ];
 
-/// The worked example: its lines by their names, an unnamed one belonging to the one above.
-fn worked() -> BTreeMap<&'static str, String> {
+/// Parses the worked example into values by label. An unlabelled line continues the previous one.
+fn worked_example() -> BTreeMap<&'static str, String> {
     let block = DOCUMENT.split_once("```text proof\n").unwrap().1.split_once("```").unwrap().0;
     let mut lines = BTreeMap::<_, String>::new();
     let mut name = "";
@@ -47,7 +47,7 @@ fn sha256(bytes: &[u8]) -> Vec<u8> {
     digest::digest(&digest::SHA256, bytes).as_ref().to_vec()
 }
 
-/// What follows a text key in a frame, as a byte string.
+/// Returns the byte string that follows a text key in a frame.
 fn byte_string(frame: &[u8], key: &str) -> Vec<u8> {
     let key = [&[0xa0 | u8::try_from(key.len()).unwrap()], key.as_bytes()].concat();
     let at = frame.windows(key.len()).position(|window| window == key).unwrap() + key.len();
@@ -58,8 +58,8 @@ fn byte_string(frame: &[u8], key: &str) -> Vec<u8> {
 
 #[test]
 fn the_worked_proof_is_made_as_the_document_says() {
-    let told = worked();
-    let part = |name: &str| bytes(&told[name]);
+    let example = worked_example();
+    let part = |name: &str| bytes(&example[name]);
     let csr = byte_string(&frame("join-request"), "csr");
     assert_eq!(part("csr hash"), sha256(&csr));
     assert_eq!(part("key"), sha256(&[b"lineside join token v1\0", &part("secret")[..]].concat()));
@@ -71,10 +71,10 @@ fn the_worked_proof_is_made_as_the_document_says() {
 
 #[test]
 fn the_worked_proof_is_the_one_that_joiners_send() {
-    let told = worked();
-    let part = |name: &str| bytes(&told[name]);
-    let token: Token = told["token"].parse().unwrap();
-    assert_eq!(token.to_string(), told["token"]);
+    let example = worked_example();
+    let part = |name: &str| bytes(&example[name]);
+    let token: Token = example["token"].parse().unwrap();
+    assert_eq!(token.to_string(), example["token"]);
     assert_eq!((token.authority()[..].to_vec(), token.id().0.to_vec()), (part("authority"), part("id")));
     assert_eq!(token.addresses(), ["192.168.1.20:7443"]);
     let request = frame("join-request");
@@ -91,7 +91,7 @@ fn a_joiner_asks_for_the_authority_as_the_document_says() {
         DOCUMENT
             .contains("first 16 hexadecimal digits (lower case) of authority \".join.lineside.internal\"")
     );
-    let token: Token = worked()["token"].parse().unwrap();
+    let token: Token = worked_example()["token"].parse().unwrap();
     assert_eq!(join_server_name(token.authority()), "c0c1c2c3c4c5c6c7.join.lineside.internal");
 }
 
@@ -100,22 +100,22 @@ fn the_stamp_of_the_list_in_the_document_is_the_one_that_it_names() {
     let document = byte_string(&frame("trust-response"), "document");
     let hash = u64::from_be_bytes(*sha256(&document).first_chunk().unwrap());
     assert!(DOCUMENT.contains(&format!("`{hash:016x}`, which as an unsigned integer is {hash}.")));
-    let told = frame("hello-response");
-    assert!(told.windows(8).any(|window| window == hash.to_be_bytes()), "the greeting's stamp is another");
+    let hello = frame("hello-response");
+    assert!(hello.windows(8).any(|window| window == hash.to_be_bytes()), "the greeting's stamp is another");
 }
 
 #[test]
 fn the_limits_of_joining_are_those_of_the_code() {
     let heading = "| limit of joining | value | constant |\n|---|---|---|\n";
     let rows = DOCUMENT.split_once(heading).unwrap().1.lines().take_while(|line| line.starts_with('|'));
-    let mut told = 0;
+    let mut count = 0;
     for row in rows {
         let cells: Vec<_> = row.trim_matches('|').split('|').map(str::trim).collect();
         let value: u64 = cells[1].split(' ').next().unwrap().parse().unwrap();
         assert_eq!(Some(value), constant(cells[2].trim_matches('`')), "{row}");
-        told += 1;
+        count += 1;
     }
-    assert!(7 <= told, "{told} rows");
+    assert!(7 <= count, "{count} rows");
 }
 
 /// The value of a numeric constant or a duration in seconds, as the source has it: a product or a shift of numbers.

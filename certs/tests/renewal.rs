@@ -1,4 +1,4 @@
-//! A certificate that is renewed, through changes of trust and rotations of the authority.
+//! Certificate renewal across trust list changes and CA rotations.
 
 use std::{
     fs,
@@ -41,15 +41,15 @@ impl Plant {
         Identity::load(&self.place(name)).unwrap()
     }
 
-    /// What the authority answers to a member that asks for a new certificate.
-    fn answer(&self, present: &Identity, request: &CertificateRequest) -> Enrolled {
+    /// Returns the CA's response to a renewal request.
+    fn response(&self, current: &Identity, request: &CertificateRequest) -> Enrolled {
         let params = RenewParams { csr: request.csr().to_vec().into() };
-        self.authority.renew(present.holder(), &params, wall_clock()).unwrap()
+        self.authority.renew(current.holder(), &params, wall_clock()).unwrap()
     }
 
-    fn renewed(&self, present: &Identity) -> Issued {
+    fn renewed(&self, current: &Identity) -> Issued {
         let request = CertificateRequest::new();
-        request.renew(present, &self.answer(present, &request)).unwrap()
+        request.renew(current, &self.response(current, &request)).unwrap()
     }
 
     fn renew(&self, name: &str) -> Identity {
@@ -71,7 +71,7 @@ fn a_renewed_member_is_the_same_with_another_key() {
     assert_eq!((after.node(), after.name(), after.role()), (before.node(), "press", Role::Node));
     assert_ne!(after.holder().serial, before.holder().serial);
     assert_ne!(fs::read(plant.place("press").join("key.pem")).unwrap(), key);
-    // Peers of a member that comes back after a renewal still find it at once.
+    // Derived secrets are stable, so peers still detect a restart at once after a renewal.
     assert_eq!(after.derive_secret("reset"), before.derive_secret("reset"));
     assert_eq!(plant.renew("press").derive_secret("reset"), before.derive_secret("reset"));
 }
@@ -85,11 +85,11 @@ fn a_trust_list_comes_along_and_is_never_taken_back() {
     let after = plant.renew("press");
     assert!(before.trust().stamp() < after.trust().stamp());
 
-    // An answer with an older list: its certificate is good, its list is not taken.
+    // If the response has an older list, its certificate is accepted and its list ignored.
     let request = CertificateRequest::new();
-    let mut answer = plant.answer(&after, &request);
-    answer.trust = before.trust().signed().unwrap().clone();
-    let issued = request.renew(&after, &answer).unwrap();
+    let mut response = plant.response(&after, &request);
+    response.trust = before.trust().signed().unwrap().clone();
+    let issued = request.renew(&after, &response).unwrap();
     assert_eq!(issued.trust.as_ref(), after.trust().signed());
     Identity::store_renewed(&plant.place("press"), &issued).unwrap();
     assert_eq!(plant.load("press").trust().stamp(), after.trust().stamp());
@@ -110,7 +110,7 @@ fn a_newer_trust_list_is_stored_with_its_authorities() {
     assert_eq!((found.trust().stamp(), live.trust().stamp()), (newer.stamp(), newer.stamp()));
     assert_eq!((found.holder(), authorities(&plant.place("press"))), (live.holder(), 2));
 
-    // One that is damaged on disk is mended.
+    // A damaged list on disk is overwritten.
     fs::write(plant.place("press").join("trust.bin"), b"half").unwrap();
     Identity::store_trust(&plant.place("press"), &newer).unwrap();
     assert_eq!(plant.load("press").trust().stamp(), newer.stamp());
@@ -121,7 +121,7 @@ fn a_member_goes_through_a_rotation_by_renewals() {
     let plant = Plant::new();
     let before = plant.member(Role::Gateway, "gateway");
     plant.authority.rotation_start(wall_clock()).unwrap();
-    // Although all that it trusts is the first generation: the second one's key is signed by it.
+    // The member trusts only the first generation, which has cross-signed the second.
     let between = plant.renew("gateway");
     assert_eq!((before.holder().generation, between.holder().generation), (1, 2));
     assert_eq!((between.trust().issuing(), authorities(&plant.place("gateway"))), (2, 2));
@@ -137,13 +137,13 @@ fn a_member_that_knows_only_the_first_generation_takes_a_certificate_of_the_seco
     let press = plant.member(Role::Node, "press");
     plant.authority.rotation_start(wall_clock()).unwrap();
     let request = CertificateRequest::new();
-    let mut answer = plant.answer(&press, &request);
-    answer.trust = press.trust().signed().unwrap().clone();
-    let issued = request.renew(&press, &answer).unwrap();
+    let mut response = plant.response(&press, &request);
+    response.trust = press.trust().signed().unwrap().clone();
+    let issued = request.renew(&press, &response).unwrap();
     assert_eq!(Identity::of(&issued).unwrap().holder().generation, 2);
-    // Without the certificate between the two there is no way from one to the other.
-    answer.certificates.truncate(1);
-    assert_eq!(request.renew(&press, &answer).err(), Some(EnrolError::NotSigned));
+    // Without the cross-certificate, there is no path to a trusted CA.
+    response.certificates.truncate(1);
+    assert_eq!(request.renew(&press, &response).err(), Some(EnrolError::NotSigned));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_member_that_missed_a_whole_rotation_is_told_to_join_anew() {
     assert!(matches!(error, IdentityError::Retired { generation: 1, .. }), "{error}");
     assert!(error.to_string().contains("lineside token create"), "{error}");
 
-    // An answer that was on its way all the while still helps.
+    // A renewal response that was still in flight repairs the identity.
     let issued = plant.renewed(&press.with_trust(trust));
     Identity::store_renewed(&plant.place("press"), &issued).unwrap();
     assert_eq!(plant.load("press").node(), press.node());
@@ -172,43 +172,43 @@ fn what_is_no_renewal_of_this_member_is_refused() {
     let press = plant.member(Role::Node, "press");
     let weld = plant.member(Role::Node, "weld");
     let request = CertificateRequest::new();
-    let answer = plant.answer(&press, &request);
+    let response = plant.response(&press, &request);
 
-    let other_key = CertificateRequest::new().renew(&press, &answer).err().unwrap();
+    let other_key = CertificateRequest::new().renew(&press, &response).err().unwrap();
     assert_eq!(other_key, EnrolError::OtherKey);
-    let other_member = request.renew(&weld, &answer).err().unwrap();
+    let other_member = request.renew(&weld, &response).err().unwrap();
     assert!(matches!(other_member, EnrolError::OtherMember { .. }), "{other_member}");
 
     let elsewhere = Plant::new();
     let stranger = elsewhere.member(Role::Node, "press");
-    let mut of_strangers = answer.clone();
+    let mut of_strangers = response.clone();
     of_strangers.trust = elsewhere.authority.trust().unwrap();
     elsewhere.authority.revoke(&Revoke::Node(weld.node()), wall_clock()).unwrap();
-    let newer_of_strangers = Enrolled { trust: elsewhere.authority.trust().unwrap(), ..answer.clone() };
+    let newer_of_strangers = Enrolled { trust: elsewhere.authority.trust().unwrap(), ..response.clone() };
     for foreign in [of_strangers, newer_of_strangers] {
         let error = request.renew(&press, &foreign).err().unwrap();
         assert!(matches!(error, EnrolError::Trust(TrustError::OtherCluster { .. })), "{error}");
     }
-    let error = request.renew(&press, &elsewhere.answer(&stranger, &request)).err().unwrap();
+    let error = request.renew(&press, &elsewhere.response(&stranger, &request)).err().unwrap();
     assert!(matches!(error, EnrolError::OtherMember { .. }), "{error}");
 
     for (certificates, expected) in [(0, EnrolError::NoCertificate), (9, EnrolError::TooManyCertificates(9))]
     {
-        let certificates = vec![answer.certificates[0].clone(); certificates];
-        let refused = request.renew(&press, &Enrolled { certificates, ..answer.clone() });
+        let certificates = vec![response.certificates[0].clone(); certificates];
+        let refused = request.renew(&press, &Enrolled { certificates, ..response.clone() });
         assert_eq!(refused.err(), Some(expected));
     }
     let certificates = vec![b"0\x03abc".to_vec().into()];
-    let error = request.renew(&press, &Enrolled { certificates, ..answer.clone() }).err().unwrap();
+    let error = request.renew(&press, &Enrolled { certificates, ..response.clone() }).err().unwrap();
     assert!(matches!(error, EnrolError::Certificate(_)), "{error}");
 
-    // The authority's clock is behind: what it gives ends before what is there.
+    // The CA's clock is behind, so the new certificate expires before the current one.
     let params = RenewParams { csr: request.csr().to_vec().into() };
     let yesterday = wall_clock() - DAY;
-    if let Ok(answer) = plant.authority.renew(press.holder(), &params, yesterday) {
-        assert_eq!(request.renew(&press, &answer).err(), Some(EnrolError::EndsEarlier));
+    if let Ok(response) = plant.authority.renew(press.holder(), &params, yesterday) {
+        assert_eq!(request.renew(&press, &response).err(), Some(EnrolError::EndsEarlier));
     }
-    request.renew(&press, &answer).unwrap();
+    request.renew(&press, &response).unwrap();
 }
 
 #[test]

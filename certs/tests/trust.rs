@@ -1,4 +1,4 @@
-//! Trust lists of a real authority, and what TLS makes of them.
+//! The effect of a real CA's trust lists on TLS handshakes.
 
 use std::{
     sync::Arc,
@@ -33,14 +33,14 @@ impl TestCa {
         Self { _home: home, authority }
     }
 
-    fn says(&self) -> SignedTrust {
+    fn trust_list(&self) -> SignedTrust {
         self.authority.trust().unwrap()
     }
 
     fn member(&self, role: Role, name: &str) -> Identity {
         let issued = self.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
         let identity = Identity::of(&issued).unwrap();
-        identity.with_trust(Trust::own(&self.says()).unwrap())
+        identity.with_trust(Trust::own(&self.trust_list()).unwrap())
     }
 
     fn revoke(&self, member: &Identity) {
@@ -52,8 +52,8 @@ impl TestCa {
     }
 }
 
-/// The same member, after it has heard of a newer list.
-fn told(member: &Identity, signed: &SignedTrust) -> Identity {
+/// Returns the member's identity with a newer trust list applied.
+fn with_list(member: &Identity, signed: &SignedTrust) -> Identity {
     member.with_trust(member.trust().succeed(signed).unwrap())
 }
 
@@ -70,8 +70,8 @@ fn joiner(authority: &[u8; 32]) -> (Arc<ClientConfig>, PresentedAuthority) {
     join_client_config(authority, &Clock::system(), JOIN_ALPN).unwrap()
 }
 
-/// Lets two sides talk until both are done, or one refuses.
-fn talk(
+/// Runs a handshake until it completes or either side rejects it.
+fn handshake(
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     name: &str,
@@ -86,7 +86,7 @@ fn talk(
         let mut wire = Vec::new();
         server.write_tls(&mut wire).unwrap();
         client.read_tls(&mut &wire[..]).unwrap();
-        // The reason is with the side that refuses; the other only gets the alert.
+        // Only the rejecting side has the reason. The other just receives an alert.
         match (client.process_new_packets(), accepted) {
             (Err(rustls::Error::AlertReceived(_)), Err(error)) | (Err(error), _) | (Ok(_), Err(error)) => {
                 return Err(error);
@@ -98,9 +98,9 @@ fn talk(
     Ok((client, server))
 }
 
-fn meet(dialling: &Identity, answering: &Identity) -> Result<(), rustls::Error> {
-    let name = server_name_of(answering.node(), answering.cluster());
-    talk(client(dialling), server(answering, None), &name).map(drop)
+fn connect(dialling: &Identity, accepting: &Identity) -> Result<(), rustls::Error> {
+    let name = server_name_of(accepting.node(), accepting.cluster());
+    handshake(client(dialling), server(accepting, None), &name).map(drop)
 }
 
 fn is_revoked(result: &Result<(), rustls::Error>) -> bool {
@@ -112,18 +112,18 @@ fn who_is_revoked_is_refused_by_those_who_have_heard_of_it_in_both_directions() 
     let ca = TestCa::open();
     let press = ca.member(Role::Node, "press");
     let gateway = ca.member(Role::Gateway, "gateway");
-    let before = ca.says();
-    meet(&gateway, &press).unwrap();
+    let before = ca.trust_list();
+    connect(&gateway, &press).unwrap();
     ca.revoke(&press);
-    meet(&gateway, &press).unwrap();
-    let gateway = told(&gateway, &ca.says());
+    connect(&gateway, &press).unwrap();
+    let gateway = with_list(&gateway, &ca.trust_list());
     assert_eq!(gateway.trust().judge(press.holder()), TrustDecision::Revoked);
-    assert!(is_revoked(&meet(&gateway, &press)) && is_revoked(&meet(&press, &gateway)));
+    assert!(is_revoked(&connect(&gateway, &press)) && is_revoked(&connect(&press, &gateway)));
     let weld = ca.member(Role::Node, "weld");
-    meet(&gateway, &weld).unwrap();
-    // What was revoked stays so: the list from before is never taken back.
+    connect(&gateway, &weld).unwrap();
+    // Replaying the earlier list cannot undo the revocation.
     assert!(matches!(gateway.trust().succeed(&before), Err(TrustError::Older { .. })));
-    assert!(matches!(gateway.trust().succeed(&ca.says()), Err(TrustError::SameNumber(_))));
+    assert!(matches!(gateway.trust().succeed(&ca.trust_list()), Err(TrustError::SameNumber(_))));
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn one_certificate_alone_can_be_revoked_and_its_node_stays() {
     let gateway = ca.member(Role::Gateway, "gateway");
     let serial = press.holder().serial.clone();
     ca.authority.revoke(&Revoke::Serial(serial), wall_clock()).unwrap();
-    let gateway = told(&gateway, &ca.says());
-    assert!(is_revoked(&meet(&press, &gateway)));
+    let gateway = with_list(&gateway, &ca.trust_list());
+    assert!(is_revoked(&connect(&press, &gateway)));
     let role = press.role();
     let node = press.node();
     let name = press.name().to_owned();
     let issued = ca.authority.issue(&Subject { role, node, name }, wall_clock()).unwrap();
-    meet(&Identity::of(&issued).unwrap(), &gateway).unwrap();
+    connect(&Identity::of(&issued).unwrap(), &gateway).unwrap();
 }
 
 #[test]
@@ -151,24 +151,24 @@ fn a_rotation_lets_everybody_meet_until_it_ends() {
     let new = ca.member(Role::Node, "new");
     let peer: &PeerIdentity = new.holder();
     assert_eq!((peer.generation, old.trust().issuing(), new.trust().issuing()), (2, 1, 2));
-    let heard = told(&other, &ca.says());
-    for (one, another) in [(&old, &new), (&heard, &new), (&old, &heard)] {
-        meet(one, another).unwrap();
-        meet(another, one).unwrap();
+    let updated = with_list(&other, &ca.trust_list());
+    for (one, another) in [(&old, &new), (&updated, &new), (&old, &updated)] {
+        connect(one, another).unwrap();
+        connect(another, one).unwrap();
         assert_eq!(one.trust().judge(another.holder()), TrustDecision::Trusted);
     }
-    // A revocation by the new authority reaches those who know it, and one by the old still counts.
+    // The revocations of both generations apply at a member that has the new list.
     ca.revoke(&new);
     ca.revoke(&old);
-    let heard = told(&heard, &ca.says());
-    assert!(is_revoked(&meet(&heard, &new)) && is_revoked(&meet(&heard, &old)));
+    let updated = with_list(&updated, &ca.trust_list());
+    assert!(is_revoked(&connect(&updated, &new)) && is_revoked(&connect(&updated, &old)));
 
     ca.authority.rotation_finish(wall_clock()).unwrap();
-    let after = told(&heard, &ca.says());
+    let after = with_list(&updated, &ca.trust_list());
     assert_eq!(after.trust().judge(other.holder()), TrustDecision::UnknownAuthority);
-    assert!(meet(&other, &after).is_err());
-    assert_eq!(other.trust().succeed(&ca.says()).unwrap_err(), TrustError::NotSigned);
-    meet(&ca.member(Role::Node, "last"), &ca.member(Role::Node, "late")).unwrap();
+    assert!(connect(&other, &after).is_err());
+    assert_eq!(other.trust().succeed(&ca.trust_list()).unwrap_err(), TrustError::NotSigned);
+    connect(&ca.member(Role::Node, "last"), &ca.member(Role::Node, "late")).unwrap();
 }
 
 #[test]
@@ -179,26 +179,26 @@ fn what_was_signed_by_a_clock_that_was_ahead_is_taken_by_those_whose_clocks_are_
     let now = wall_clock();
     let signed = |at: SystemTime| {
         let issued = ca.authority.issue(&Subject::new(Role::Node, "weld"), at).unwrap();
-        Identity::of(&issued).unwrap().with_trust(Trust::own(&ca.says()).unwrap())
+        Identity::of(&issued).unwrap().with_trust(Trust::own(&ca.trust_list()).unwrap())
     };
     let early = signed(now + month);
     assert!(now < early.not_before());
-    meet(&press, &early).unwrap();
-    meet(&early, &press).unwrap();
+    connect(&press, &early).unwrap();
+    connect(&early, &press).unwrap();
     let over = signed(now - month);
-    for refused in [meet(&press, &over), meet(&over, &press)] {
+    for refused in [connect(&press, &over), connect(&over, &press)] {
         let error = refused.unwrap_err();
         assert!(
             matches!(error, rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. })),
             "{error}"
         );
     }
-    // Of a joiner, and of one who comes back, the clock may be wrong either way.
+    // The clock of a joining or returning machine may be wrong in either direction.
     for at in [now - month, now + month] {
         let certificates = ca.authority.join_certificates(press.node(), at).unwrap();
         let (joining, _) = joiner(&ca.authority.fingerprint());
         let name = join_server_name(&ca.authority.fingerprint());
-        talk(joining, server(&press, Some(&certificates)), &name).unwrap();
+        handshake(joining, server(&press, Some(&certificates)), &name).unwrap();
     }
 }
 
@@ -211,13 +211,13 @@ fn a_joiner_meets_the_authority_of_its_token_and_no_other() {
     let server = || server(&holder, Some(&certificates));
     let token = ours.authority.fingerprint();
     let (config, presented) = joiner(&token);
-    let (client, server_side) = talk(config, server(), &join_server_name(&token)).unwrap();
+    let (client, server_side) = handshake(config, server(), &join_server_name(&token)).unwrap();
     assert_eq!(presented.instead(), None);
     assert_eq!((client.alpn_protocol(), server_side.peer_certificates()), (Some(JOIN_ALPN), None));
 
     let foreign = theirs.authority.fingerprint();
     let (config, presented) = joiner(&foreign);
-    assert!(talk(config, server(), &join_server_name(&foreign)).is_err());
+    assert!(handshake(config, server(), &join_server_name(&foreign)).is_err());
     assert_eq!(presented.instead(), Some(Some(token)));
 }
 
@@ -232,7 +232,7 @@ fn during_a_rotation_tokens_of_both_generations_meet_their_authority() {
     let certificates = ca.join_certificates(&holder);
     for token in [first, second] {
         let (config, _) = joiner(&token);
-        talk(config, server(&holder, Some(&certificates)), &join_server_name(&token)).unwrap();
+        handshake(config, server(&holder, Some(&certificates)), &join_server_name(&token)).unwrap();
     }
 }
 
@@ -244,26 +244,26 @@ fn members_are_judged_as_ever_where_strangers_may_join() {
     let press = ca.member(Role::Node, "press");
     let certificates = ca.join_certificates(&holder);
     let name = server_name_of(holder.node(), holder.cluster());
-    let (_, accepted) = talk(client(&press), server(&holder, Some(&certificates)), &name).unwrap();
+    let (_, accepted) = handshake(client(&press), server(&holder, Some(&certificates)), &name).unwrap();
     assert!(accepted.peer_certificates().is_some());
-    // Who offers both protocols gets the members', and the member's certificate.
+    // A client that offers both protocols gets the member protocol and certificate.
     let mut both = ClientConfig::clone(&client(&press));
     both.alpn_protocols = vec![JOIN_ALPN.to_vec(), ALPN.to_vec()];
-    let (dialled, _) = talk(Arc::new(both), server(&holder, Some(&certificates)), &name).unwrap();
+    let (dialled, _) = handshake(Arc::new(both), server(&holder, Some(&certificates)), &name).unwrap();
     assert_eq!(dialled.alpn_protocol(), Some(ALPN));
-    // A stranger's certificate is refused, under either name.
+    // A foreign client certificate is rejected in the join protocol too.
     let mut stranger = ClientConfig::clone(&client(&elsewhere.member(Role::Node, "stranger")));
     stranger.dangerous().set_certificate_verifier(joiner_verifier(&ca));
     stranger.alpn_protocols = vec![JOIN_ALPN.to_vec()];
     let join_name = join_server_name(&ca.authority.fingerprint());
-    assert!(talk(Arc::new(stranger), server(&holder, Some(&certificates)), &join_name).is_err());
+    assert!(handshake(Arc::new(stranger), server(&holder, Some(&certificates)), &join_name).is_err());
     ca.revoke(&press);
-    let holder = told(&holder, &ca.says());
-    let refused = talk(client(&press), server(&holder, Some(&certificates)), &name).map(drop);
+    let holder = with_list(&holder, &ca.trust_list());
+    let refused = handshake(client(&press), server(&holder, Some(&certificates)), &name).map(drop);
     assert!(is_revoked(&refused));
 }
 
-/// Takes the join certificates of an authority as a joiner does.
+/// Returns a verifier that accepts any server certificate, so that only the server can reject the handshake.
 fn joiner_verifier(ca: &TestCa) -> Arc<dyn rustls::client::danger::ServerCertVerifier> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.authority.certificate().as_bytes()).unwrap()).unwrap();
@@ -321,11 +321,11 @@ fn who_shows_the_right_authority_without_its_signature_is_no_office() {
         .unwrap();
     config.alpn_protocols = vec![JOIN_ALPN.to_vec()];
     let (client, presented) = joiner(&token);
-    assert!(talk(client, Arc::new(config), &join_server_name(&token)).is_err());
+    assert!(handshake(client, Arc::new(config), &join_server_name(&token)).is_err());
     assert_eq!(presented.instead(), None, "the authority was there, and had not signed");
 }
 
-/// A certificate of the authority's, for TLS as others do it.
+/// Issues a certificate and key for use with a plain rustls configuration.
 fn pair(ca: &TestCa, role: Role, name: &str) -> (Identity, CertificateDer<'static>, PrivateKeyDer<'static>) {
     let issued = ca.authority.issue(&Subject::new(role, name), wall_clock()).unwrap();
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
@@ -333,12 +333,12 @@ fn pair(ca: &TestCa, role: Role, name: &str) -> (Identity, CertificateDer<'stati
     (Identity::of(&issued).unwrap(), certificate, key)
 }
 
-/// Whom a gateway sees when a client comes with this certificate, or with none.
-fn visit(
+/// Connects to a gateway with an optional client certificate, and returns the peer that the gateway authenticates.
+fn connect_https(
     gateway: &TestCa,
-    shows: Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>,
+    client_certificate: Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>,
 ) -> Result<Option<PeerIdentity>, rustls::Error> {
-    let trust = Trust::own(&gateway.says()).unwrap();
+    let trust = Trust::own(&gateway.trust_list()).unwrap();
     let (_, certificate, key) = pair(gateway, Role::Gateway, "gateway");
     let server = ServerConfig::builder_with_provider(web_provider())
         .with_safe_default_protocol_versions()?
@@ -349,12 +349,12 @@ fn visit(
     let client = ClientConfig::builder_with_provider(web_provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
-    let client = match shows {
+    let client = match client_certificate {
         None => client.with_no_client_auth(),
         Some((certificate, key)) => client.with_client_auth_cert(vec![certificate], key)?,
     };
     let name = server_name_of_any_member(gateway.authority.cluster());
-    let (_, server) = talk(Arc::new(client), Arc::new(server), &name)?;
+    let (_, server) = handshake(Arc::new(client), Arc::new(server), &name)?;
     Ok(server.peer_certificates().map(|chain| peer_identity(chain).unwrap()))
 }
 
@@ -362,14 +362,14 @@ fn visit(
 fn a_client_of_https_may_show_a_certificate_of_the_cluster_and_no_other() {
     let ours = TestCa::open();
     let theirs = TestCa::open();
-    assert_eq!(visit(&ours, None), Ok(None));
+    assert_eq!(connect_https(&ours, None), Ok(None));
     let (camera, certificate, key) = pair(&ours, Role::Client, "camera");
-    let seen = visit(&ours, Some((certificate.clone(), key.clone_key()))).unwrap().unwrap();
+    let seen = connect_https(&ours, Some((certificate.clone(), key.clone_key()))).unwrap().unwrap();
     assert_eq!(&seen, camera.holder());
     let (_, foreign, foreign_key) = pair(&theirs, Role::Client, "camera");
-    assert!(visit(&ours, Some((foreign, foreign_key))).is_err());
+    assert!(connect_https(&ours, Some((foreign, foreign_key))).is_err());
     ours.revoke(&camera);
-    assert!(is_revoked(&visit(&ours, Some((certificate, key))).map(drop)));
+    assert!(is_revoked(&connect_https(&ours, Some((certificate, key))).map(drop)));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Certificates for HTTPS: what clients may believe of them, and what nobody must.
+//! HTTPS certificates: the names that they are valid for, and the uses that must fail.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ impl Plant {
         Self { home, authority, press }
     }
 
-    fn answer(&self, request: &CertificateRequest, names: &[&str]) -> Result<Enrolled, RenewRefusal> {
+    fn response(&self, request: &CertificateRequest, names: &[&str]) -> Result<Enrolled, RenewRefusal> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let params = WebParams { csr: request.csr().to_vec().into(), names };
         self.authority.web(self.press.holder(), &params, wall_clock())
@@ -37,7 +37,7 @@ impl Plant {
 
     fn certificate(&self, names: &[&str]) -> WebCertificate {
         let request = CertificateRequest::new();
-        WebCertificate::of(&request, &self.press, &self.answer(&request, names).unwrap()).unwrap()
+        WebCertificate::of(&request, &self.press, &self.response(&request, names).unwrap()).unwrap()
     }
 }
 
@@ -47,7 +47,7 @@ fn member(authority: &Authority, home: &TempDir, role: Role, name: &str) -> Iden
     Identity::load(&home.path().join(name)).unwrap()
 }
 
-/// A client that trusts the authorities in this file, and nobody else.
+/// Creates a verifier that trusts only the CAs in this PEM text.
 fn verifier(authorities: &str) -> Arc<WebPkiServerVerifier> {
     let mut roots = RootCertStore::empty();
     for authority in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
@@ -56,8 +56,8 @@ fn verifier(authorities: &str) -> Arc<WebPkiServerVerifier> {
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap()
 }
 
-/// What such a client says of a certificate.
-fn visits(authorities: &str, certificate: &WebCertificate, name: &str) -> Result<(), rustls::Error> {
+/// Verifies a certificate for `name`, as a client that trusts only `authorities` would.
+fn verify(authorities: &str, certificate: &WebCertificate, name: &str) -> Result<(), rustls::Error> {
     let verifier = verifier(authorities);
     let chain = certificate.chain();
     let name = ServerName::try_from(name.to_owned()).unwrap();
@@ -71,13 +71,13 @@ fn a_client_that_trusts_the_authority_believes_every_name_and_no_other() {
     let certificate = plant.certificate(&names);
     let authorities = plant.press.trust().authorities_pem();
     for name in names {
-        visits(&authorities, &certificate, name).unwrap_or_else(|error| panic!("{name}: {error}"));
+        verify(&authorities, &certificate, name).unwrap_or_else(|error| panic!("{name}: {error}"));
     }
     for other in ["weld.local", "press.lan", "10.0.0.8", "::1"] {
-        assert!(visits(&authorities, &certificate, other).is_err(), "{other}");
+        assert!(verify(&authorities, &certificate, other).is_err(), "{other}");
     }
-    let told: Vec<_> = certificate.names().iter().map(ToString::to_string).collect();
-    assert_eq!(told, names);
+    let issued_names: Vec<_> = certificate.names().iter().map(ToString::to_string).collect();
+    assert_eq!(issued_names, names);
 }
 
 #[test]
@@ -85,26 +85,27 @@ fn the_authority_speaks_for_nothing_public_and_for_no_member() {
     let plant = Plant::new();
     let member = server_name_of(plant.press.node(), plant.press.cluster());
     for name in ["example.org", "8.8.8.8", "press", "*.local", &member, "member.lineside.internal"] {
-        let refused = plant.answer(&CertificateRequest::new(), &["press.local", name]).unwrap_err();
+        let refused = plant.response(&CertificateRequest::new(), &["press.local", name]).unwrap_err();
         assert!(
             matches!(&refused, RenewRefusal::Request(text) if text.contains(&name[..name.len().min(40)])),
             "{refused}"
         );
     }
     let too_many = vec!["press.local"; WEB_NAMES_MAX + 1];
-    assert!(plant.answer(&CertificateRequest::new(), &too_many).is_err());
-    assert!(plant.answer(&CertificateRequest::new(), &[]).is_err());
-    let diary = fs::read_to_string(plant.home.path().join("ca/audit.jsonl")).unwrap();
-    assert_eq!(diary.matches("web_certificate_refused").count(), 8, "{diary}");
+    assert!(plant.response(&CertificateRequest::new(), &too_many).is_err());
+    assert!(plant.response(&CertificateRequest::new(), &[]).is_err());
+    let audit_log = fs::read_to_string(plant.home.path().join("ca/audit.jsonl")).unwrap();
+    assert_eq!(audit_log.matches("web_certificate_refused").count(), 8, "{audit_log}");
 }
 
-/// Browsers may use such names. But a joining machine takes whoever has a certificate for a member's name for the CA host.
+/// Browsers could use such names, but a joiner would mistake a server with a certificate for a member's name for a CA
+/// host.
 #[test]
 fn the_authority_signs_no_name_under_internal() {
     let plant = Plant::new();
     let member = format!("member.{}.lineside.internal", plant.press.cluster());
     for name in ["vision.internal", "vision.plant.internal", "VISION.INTERNAL", &member] {
-        let refused = plant.answer(&CertificateRequest::new(), &[name]).unwrap_err();
+        let refused = plant.response(&CertificateRequest::new(), &[name]).unwrap_err();
         assert!(refused.to_string().contains("names under .internal are reserved"), "{name}: {refused}");
     }
 }
@@ -116,12 +117,12 @@ fn whoever_stole_the_key_of_the_authority_is_believed_for_no_public_name() {
     let key = KeyPair::from_pem(&read("ca-g1.key")).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca-g1.pem"), key).unwrap();
     let own = KeyPair::generate().unwrap();
-    for (name, believed) in [
+    for (name, is_accepted) in [
         ("press.local", true),
         ("10.0.0.7", true),
         ("example.org", false),
         ("local.example.org", false),
-        // Constraints of addresses would keep out clients on BoringSSL: the authority's own rule stands alone there.
+        // IP address constraints would break BoringSSL clients, so only the CA host restricts addresses.
         ("8.8.8.8", true),
     ] {
         let params = CertificateParams::new([name.to_owned()]).unwrap();
@@ -130,7 +131,7 @@ fn whoever_stole_the_key_of_the_authority_is_believed_for_no_public_name() {
         let name = name.to_owned().try_into().unwrap();
         let verifier = verifier(&authorities);
         let verdict = verifier.verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now());
-        assert_eq!(verdict.is_ok(), believed, "{name:?}: {verdict:?}");
+        assert_eq!(verdict.is_ok(), is_accepted, "{name:?}: {verdict:?}");
     }
 }
 
@@ -155,11 +156,11 @@ fn whoever_lost_its_right_or_is_no_member_gets_none() {
 fn it_is_told_in_the_diary_with_its_names() {
     let plant = Plant::new();
     plant.certificate(&["press.local", "10.0.0.7"]);
-    let diary = fs::read_to_string(plant.home.path().join("ca/audit.jsonl")).unwrap();
-    let line = diary.lines().last().unwrap();
+    let audit_log = fs::read_to_string(plant.home.path().join("ca/audit.jsonl")).unwrap();
+    let line = audit_log.lines().last().unwrap();
     assert!(line.contains(r#""event":"web_certificate_issued""#), "{line}");
     assert!(line.contains(r#""name":"press.local 10.0.0.7""#), "{line}");
-    // It is nobody's right to be a member: the list of those has only members.
+    // An HTTPS certificate grants no membership, so the registry does not list it.
     assert_eq!(plant.authority.issued().unwrap().len(), 1);
 }
 
@@ -170,36 +171,40 @@ fn nobody_is_a_member_by_it_neither_answering_nor_dialling() {
     let certificate = plant.certificate(&["press.local"]);
     assert_eq!(peer_identity(&certificate.chain()), Err(PeerIdentityError::UriCount(0)));
 
-    // In the place of a member that is dialled.
-    let mut shows = ServerConfig::builder_with_provider(provider())
+    // Present it as a member's server certificate.
+    let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(certificate.chain(), certificate.key())
         .unwrap();
-    shows.alpn_protocols = vec![b"lineside/1".to_vec()];
+    config.alpn_protocols = vec![b"lineside/1".to_vec()];
     let name = server_name_of(plant.press.node(), plant.press.cluster());
-    assert!(meets(client_config(&gateway, &[b"lineside/1"]).unwrap(), Arc::new(shows), &name).is_err());
+    assert!(handshake(client_config(&gateway, &[b"lineside/1"]).unwrap(), Arc::new(config), &name).is_err());
 
-    // In the place of a member that dials.
+    // Present it as a member's client certificate.
     let mut roots = RootCertStore::empty();
     let authorities = plant.press.trust().authorities_pem();
     roots.add(CertificateDer::from_pem_slice(authorities.as_bytes()).unwrap()).unwrap();
-    let mut shows = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_client_auth_cert(certificate.chain(), certificate.key())
         .unwrap();
-    shows.alpn_protocols = vec![b"lineside/1".to_vec()];
+    config.alpn_protocols = vec![b"lineside/1".to_vec()];
     let name = server_name_of(gateway.node(), gateway.cluster());
-    assert!(meets(Arc::new(shows), server_config(&gateway, &[b"lineside/1"]).unwrap(), &name).is_err());
+    assert!(handshake(Arc::new(config), server_config(&gateway, &[b"lineside/1"]).unwrap(), &name).is_err());
 }
 
-/// Lets the two sides talk until both are done, or one refuses.
-fn meets(dialling: Arc<ClientConfig>, answering: Arc<ServerConfig>, name: &str) -> Result<(), rustls::Error> {
+/// Runs a handshake until it completes or either side rejects it.
+fn handshake(
+    dialling: Arc<ClientConfig>,
+    accepting: Arc<ServerConfig>,
+    name: &str,
+) -> Result<(), rustls::Error> {
     let mut client = ClientConnection::new(dialling, name.to_owned().try_into().unwrap())?;
-    let mut server = ServerConnection::new(answering)?;
+    let mut server = ServerConnection::new(accepting)?;
     for _ in 0..10 {
         let mut wire = Vec::new();
         client.write_tls(&mut wire).unwrap();
@@ -227,7 +232,7 @@ fn during_a_rotation_clients_of_the_old_and_of_the_new_authority_get_in() {
         (&plant.authority.certificate(), "press.local"),
         (&plant.authority.certificate(), "10.0.0.7"),
     ] {
-        visits(authorities, &after, name).unwrap();
+        verify(authorities, &after, name).unwrap();
     }
     let trust = plant.press.trust().succeed(&plant.authority.trust().unwrap()).unwrap();
     assert!(after.is_of(&trust) && !before.is_of(&trust), "the one from before is to be replaced");
@@ -238,7 +243,7 @@ fn during_a_rotation_clients_of_the_old_and_of_the_new_authority_get_in() {
 fn it_lives_as_long_as_members_certificates_and_a_month_at_most() {
     let plant = Plant::new();
     let day = Duration::from_secs(24 * 3600);
-    // Reckoned from now: the begin is a day back.
+    // Measure from now, since the certificate is backdated by a day.
     let days = |certificate: &WebCertificate| {
         let left = certificate.life().not_after.duration_since(wall_clock()).unwrap();
         (left + day / 2).as_secs() / day.as_secs()
@@ -248,8 +253,8 @@ fn it_lives_as_long_as_members_certificates_and_a_month_at_most() {
     let authority = Authority::load(&plant.home.path().join("ca")).unwrap().with_lifetimes(lifetimes);
     let request = CertificateRequest::new();
     let params = WebParams { csr: request.csr().to_vec().into(), names: vec!["press.local".to_owned()] };
-    let answer = authority.web(plant.press.holder(), &params, wall_clock()).unwrap();
-    assert_eq!(days(&WebCertificate::of(&request, &plant.press, &answer).unwrap()), 30);
+    let response = authority.web(plant.press.holder(), &params, wall_clock()).unwrap();
+    assert_eq!(days(&WebCertificate::of(&request, &plant.press, &response).unwrap()), 30);
 }
 
 #[test]
@@ -257,11 +262,11 @@ fn an_answer_is_taken_only_for_the_own_key_and_from_the_own_authority() {
     let plant = Plant::new();
     let ours = CertificateRequest::new();
     let theirs = CertificateRequest::new();
-    let answer = plant.answer(&theirs, &["press.local"]).unwrap();
-    assert_eq!(WebCertificate::of(&ours, &plant.press, &answer).unwrap_err(), EnrolError::OtherKey);
+    let response = plant.response(&theirs, &["press.local"]).unwrap();
+    assert_eq!(WebCertificate::of(&ours, &plant.press, &response).unwrap_err(), EnrolError::OtherKey);
     let elsewhere = Plant::new();
-    let answer = elsewhere.answer(&ours, &["press.local"]).unwrap();
-    assert!(WebCertificate::of(&ours, &plant.press, &answer).is_err());
+    let response = elsewhere.response(&ours, &["press.local"]).unwrap();
+    assert!(WebCertificate::of(&ours, &plant.press, &response).is_err());
 }
 
 #[test]
@@ -276,7 +281,7 @@ fn it_is_kept_privately_and_half_of_a_new_pair_is_not_used() {
     let kept = WebCertificate::load(&directory).unwrap().unwrap();
     assert_eq!((kept.chain(), kept.names(), kept.life()), (first.chain(), first.names(), first.life()));
 
-    // A power cut after the key.
+    // Simulate a power cut after the key is written.
     let certificate = fs::read(directory.join("cert.pem")).unwrap();
     second.store(&directory).unwrap();
     fs::write(directory.join("cert.pem"), certificate).unwrap();

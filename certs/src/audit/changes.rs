@@ -1,4 +1,4 @@
-//! A member's own audit log: who made the changes that it accepted.
+//! A member's own audit log, which records the changes that it accepted and their authors.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{Event, Line, append};
 use crate::disk::FileWorker;
 
-/// Most characters of a field, so that no single change pushes many others out of the log.
+/// The maximum length of a field in characters, so that one change cannot push many others out of the log.
 const FIELD_CHARS_MAX: usize = 1000;
 
 /// The kind of a change.
@@ -30,7 +30,7 @@ pub enum AuditEvent {
     ReviewSkipped,
 }
 
-/// Appends to the audit log in a member's state directory. A failure is logged: the change has been made.
+/// Appends to the audit log in a member's state directory. A failure is only logged, since the change is already made.
 #[derive(Clone, Debug)]
 pub struct AuditLog {
     directory: PathBuf,
@@ -38,13 +38,13 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// The log in this directory.
+    /// Creates a handle to the audit log in `directory`.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self { directory, files: FileWorker::default() }
     }
 
-    /// Writes that the author `by` has changed what is called `name`, and how. Waits for the disk.
+    /// Records that the author `by` changed the object `name`, and how. Waits until the entry is on disk.
     pub async fn note(&self, event: AuditEvent, name: &str, by: &str, how: &str) {
         let (log, [name, by, how]) = (self.clone(), [name, by, how].map(str::to_owned));
         let write = move || {
@@ -56,7 +56,7 @@ impl AuditLog {
         }
     }
 
-    /// As [`Self::note`], on a thread that may block.
+    /// The blocking version of [`Self::note`].
     pub fn note_blocking(&self, event: AuditEvent, name: &str, by: &str, how: &str) {
         let [name, from, reason] =
             [name, by, how].map(|text| Some(text.chars().take(FIELD_CHARS_MAX).collect()));

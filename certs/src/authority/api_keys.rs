@@ -1,4 +1,4 @@
-//! API keys: each change publishes a new trust list, by which every gateway knows it.
+//! API key management. Each change reaches the gateways in a new trust list.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,17 +16,17 @@ use crate::{
     audit::{Event, Line},
 };
 
-/// What clients over HTTP may do.
+/// API keys for HTTP clients.
 impl Authority {
-    /// Makes an API key, and publishes what gateways have to know of it. The key itself is nowhere but in the answer.
+    /// Creates an API key, and publishes its hash and permissions. The secret exists only in the return value.
     ///
     /// # Errors
-    /// The name, a pattern, the time or a limit cannot be used, there are too many keys, or the disk fails.
+    /// The name, a pattern, the lifetime or a limit is invalid, there are too many keys, or disk I/O fails.
     pub fn create_key(&self, order: &ApiKeyOrder, now: SystemTime) -> Result<WholeApiKey, AuthorityError> {
         self.transact(now, |draft| draft.create_key(order, None))
     }
 
-    /// The same for a caller of a gateway, whom the audit log names.
+    /// Creates an API key on behalf of the gateway caller `by`, which is recorded in the audit log.
     ///
     /// # Errors
     /// As [`Self::create_key`].
@@ -39,28 +39,28 @@ impl Authority {
         self.transact(now, |draft| draft.create_key(order, Some(by)))
     }
 
-    /// Takes an API key back, for good, or removes one whose time is over. `None` when there is none with this id.
+    /// Permanently revokes an API key, or removes an expired one. Returns `None` if no key has this id.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Disk I/O fails.
     pub fn revoke_key(&self, id: ApiKeyId, now: SystemTime) -> Result<Option<ApiKeyRow>, AuthorityError> {
         self.transact(now, |draft| draft.revoke_key(id, None))
     }
 
-    /// The same for a caller of a gateway, whom the audit log names.
+    /// Revokes an API key on behalf of the gateway caller `by`, which is recorded in the audit log.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Disk I/O fails.
     pub fn revoke_key_for(&self, by: &str, id: ApiKeyId, now: SystemTime) -> Result<(), AuthorityError> {
         self.transact(now, |draft| draft.revoke_key(id, Some(by)).map(drop))
     }
 
-    /// The API keys that are known, newest first; behind them those that were taken back within a day.
+    /// Lists the API keys, newest first, followed by those revoked within the last day.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The registry cannot be read.
     pub fn keys(&self, now: SystemTime) -> Result<Vec<ApiKeyRow>, AuthorityError> {
-        Ok(self.look()?.key_rows(now))
+        Ok(self.snapshot()?.key_rows(now))
     }
 }
 
@@ -112,7 +112,7 @@ impl Draft<'_> {
     }
 }
 
-/// Checks what types cannot.
+/// Validates the options of a new API key.
 fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     let refused = |text: String| Err(AuthorityError::ApiKey(text));
     check_name(&order.name)?;

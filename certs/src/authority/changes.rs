@@ -1,4 +1,4 @@
-//! What people change: tokens, revocations, rotations, the passphrase; and what another holder changed.
+//! Administrative changes (tokens, revocations, rotations, the passphrase), and merges from other CA hosts.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,7 @@ use crate::{
     x509::sha256,
 };
 
-/// Longest serial number, in bytes: X.509's limit.
+/// The X.509 limit for a serial number, in bytes.
 const SERIAL_BYTES_MAX: usize = 20;
 
 impl From<ListFull> for AuthorityError {
@@ -47,7 +47,7 @@ impl Draft<'_> {
         }
         order.name.as_deref().map_or(Ok(()), check_name)?;
         self.check_current()?;
-        // The joiner would pass for a survivor, and end the hold.
+        // The joiner would be mistaken for a surviving member, and end the hold.
         self.check_not_held()?;
         let token = Token {
             authority: self.held.issuing().fingerprint,
@@ -107,7 +107,7 @@ impl Draft<'_> {
         let trust = Some(self.publish()?);
         match what {
             Revoke::Node(_) => self.lines.push(Line { trust, ..line }),
-            // A certificate that is known is told below, by name.
+            // A known certificate is audited below, with its holder's name.
             Revoke::Serial(_) if rows.is_empty() => self.lines.push(Line { trust, ..line }),
             Revoke::Serial(_) => {}
         }
@@ -140,7 +140,7 @@ impl Draft<'_> {
         }
         let passphrase = self.authority.passphrase();
         let passphrase = passphrase.as_ref().map(|passphrase| passphrase.as_str());
-        // Another process may have changed it: two keys under two passphrases would be one too many.
+        // Another process may have changed the passphrase, and both keys must use the same one.
         keys::check_passphrase(files, retiring.generation, passphrase)?;
         let cluster = self.registry.cluster;
         let name = self.registry.name.clone();
@@ -149,7 +149,7 @@ impl Draft<'_> {
         let own = template::authority(cluster, &name, generation, self.now)?.self_signed(&key)?;
         let cross = template::cross(cluster, &name, generation, self.now, retiring.not_after)?;
         let cross = cross.signed_by(&key, issuer)?;
-        // Until the registry names them, these files are nothing, and the next try replaces them.
+        // These files are unused until the registry refers to them, and a retry overwrites them.
         files.write_secret(&files.key_path(generation), &keys::file_text(&key, passphrase))?;
         files.write_public(&files.certificate_path(generation), &own.pem())?;
         files.write_public(&files.cross_path(generation), &cross.pem())?;
@@ -170,21 +170,21 @@ impl Draft<'_> {
         self.reload()?;
         let trust = Some(self.publish()?);
         let generation = Some(self.registry.issuing().number);
-        self.note_revoked(&tokens);
+        self.audit_revoked_tokens(&tokens);
         self.lines.push(Line { generation, trust, ..Line::new(Event::RotationFinished) });
         Ok(self.registry.rotation(self.now))
     }
 
     /// See [`Authority::merge`], and [`Authority::merge_revocations`] for a list that a member has offered.
-    pub(super) fn merge(&mut self, told: &SignedTrust, is_offered: bool) -> Result<bool, AuthorityError> {
-        let (mut seen, trust) = publish::read(told, &self.registry, &self.held)?;
-        if is_offered && seen.published.number < self.registry.trust.number {
-            self.registry.keep_only_revocations(&mut seen);
+    pub(super) fn merge(&mut self, signed: &SignedTrust, is_offered: bool) -> Result<bool, AuthorityError> {
+        let (mut remote, trust) = publish::read(signed, &self.registry, &self.held)?;
+        if is_offered && remote.published.number < self.registry.trust.number {
+            self.registry.keep_only_revocations(&mut remote);
         }
         let before: BTreeSet<u32> = self.generations();
-        let number = seen.published.number;
-        let merged = self.registry.merge(&seen, self.authority.lifetimes.longest(), self.now)?;
-        // What was forgotten because it is over can wait for a change that matters.
+        let number = remote.published.number;
+        let merged = self.registry.merge(&remote, self.authority.lifetimes.longest(), self.now)?;
+        // Pruning expired entries does not justify a write by itself.
         if merged == Merged::Nothing {
             return Ok(false);
         }
@@ -224,7 +224,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn note_revoked(&mut self, tokens: &[TokenId]) {
+    fn audit_revoked_tokens(&mut self, tokens: &[TokenId]) {
         let lines = tokens.iter().map(|id| Line {
             token: Some(id.to_string()),
             reason: Some("its CA is no longer trusted".to_owned()),
@@ -245,14 +245,14 @@ impl Authority {
             let event = if passphrase.is_some() { Event::PassphraseSet } else { Event::PassphraseRemoved };
             self.files.audit(&[Line::new(event)], now)?;
             keys::replace(&self.files, &draft.held, passphrase)
-                .inspect_err(|error| draft.note_not_done(error))?;
+                .inspect_err(|error| draft.audit_failure(error))?;
             self.keep_passphrase(passphrase);
             Ok(())
         })
     }
 }
 
-/// Reads a serial number in the bytes that certificates have: as short as they can be, and positive.
+/// Normalises a hexadecimal serial number to its encoding in certificates: a positive integer of minimal length.
 fn serial(text: &str) -> Result<String, AuthorityError> {
     let unusable = || AuthorityError::Serial(text.chars().take(80).collect());
     let text = text.trim();
@@ -273,10 +273,10 @@ mod tests {
 
     #[test]
     fn a_serial_number_reads_as_it_stands_in_certificates() {
-        for (told, read) in
+        for (input, expected) in
             [("4A0f", "4a0f"), (" 0fF ", "00ff"), ("7f", "7f"), ("80", "0080"), ("0001", "01")]
         {
-            assert_eq!(serial(told).unwrap(), read);
+            assert_eq!(serial(input).unwrap(), expected);
         }
         for wrong in ["", "0", "00", "xyz", "4a:0f", "-1", &"4a".repeat(21), &"ff".repeat(20)] {
             assert!(matches!(serial(wrong), Err(AuthorityError::Serial(_))), "{wrong:?} was taken");

@@ -1,4 +1,4 @@
-//! How one becomes a member, and stays one.
+//! The CA's side of enrolment and renewal.
 
 use std::sync::PoisonError;
 
@@ -17,21 +17,22 @@ use super::{
 use crate::{
     PeerIdentity, TokenId, Trust,
     audit::{Event, Line},
-    chain::leads_to,
+    chain::is_trusted_client,
     csr::{self, Csr, CsrError},
     peer::holder,
-    renewal_proof::is_proven,
+    renewal_proof::is_valid_proof,
     token::TokenKey,
-    x509::{Facts, sha256},
+    x509::{ParsedCertificate, sha256},
 };
 
-/// Longest address of a joiner in the audit log, in characters.
+/// The maximum length of a joiner's address in the audit log, in characters.
 const FROM_CHARS_MAX: usize = 64;
 
-/// Certificates that one node gets within a fourteenth of their lifetime, a day of two weeks: one whose answers are all
-/// lost asks every hour. More would fill the memory of what was issued, and push others out of it.
+/// The maximum number of certificates per node within a fourteenth of their lifetime, which is a day for two weeks. It
+/// allows for hourly retries whose responses are all lost. More would evict other nodes' certificates from the
+/// registry.
 pub(super) const RENEWALS_MAX: usize = 32;
-pub(super) const RENEWALS_PART: u32 = 14;
+pub(super) const RENEWAL_WINDOW_DIVISOR: u32 = 14;
 
 impl From<TokenRefusal> for JoinRefusal {
     fn from(refusal: TokenRefusal) -> Self {
@@ -60,7 +61,7 @@ impl Draft<'_> {
     ) -> Result<Enrolled, JoinRefusal> {
         let from: String = from.chars().take(FROM_CHARS_MAX).collect();
         let token = TokenId(*params.token);
-        let about = |event| Line {
+        let audit_line = |event| Line {
             token: Some(token.to_string()),
             from: Some(from.clone()),
             role: Some(params.role),
@@ -73,22 +74,25 @@ impl Draft<'_> {
                 let event = if fresh { Event::TokenUsed } else { Event::TokenAnsweredAgain };
                 let node = Some(used.node);
                 let serial = Some(used.serial);
-                self.lines.push(Line { node, serial, ..about(event) });
+                self.lines.push(Line { node, serial, ..audit_line(event) });
                 let certificates = used.certificates.into_iter().map(|one| ByteBuf::from(one.0)).collect();
                 Ok(enrolled(&self.registry, certificates, seconds(self.now)))
             }
             Err(refusal) => {
                 let kind = match refusal {
-                    JoinRefusal::Unknown => Kind::Stranger,
+                    JoinRefusal::Unknown => Kind::Unauthenticated,
                     _ => Kind::Joiner,
                 };
-                self.refused(kind, Line { reason: Some(refusal.to_string()), ..about(Event::TokenRefused) });
+                self.audit_refusal(
+                    kind,
+                    Line { reason: Some(refusal.to_string()), ..audit_line(Event::TokenRefused) },
+                );
                 Err(refusal)
             }
         }
     }
 
-    /// The proof, then the token, then the request: nothing that a stranger sent is read before the proof.
+    /// Validates the proof, the token and the CSR in that order, so that no unauthenticated CSR is parsed.
     fn admit(
         &self,
         token: TokenId,
@@ -96,16 +100,16 @@ impl Draft<'_> {
         exporter: &[u8; 32],
     ) -> Result<(Option<String>, Csr), JoinRefusal> {
         let key = self.registry.token_key(token);
-        // Also for a token that is not known, so that time does not tell which are.
+        // Verify the proof for an unknown token too, so that timing does not reveal which tokens exist.
         let checked = TokenKey(Zeroizing::new(key.unwrap_or_default()));
-        let is_right = checked.accepts(&params.proof, exporter, params.role, &params.name, &params.csr);
-        if key.is_none() || !is_right {
+        let is_valid = checked.accepts(&params.proof, exporter, params.role, &params.name, &params.csr);
+        if key.is_none() || !is_valid {
             return Err(JoinRefusal::Unknown);
         }
         let name = self.registry.admit(token, params.role, self.now)?;
         let csr = csr::read(&params.csr).map_err(|error| {
             if self.registry.is_used(token) {
-                // Used up, whatever the request is like: this too is told in the same words.
+                // A used token gets the same error whether or not the CSR is valid.
                 JoinRefusal::Used
             } else {
                 JoinRefusal::Request(error.to_string())
@@ -114,14 +118,15 @@ impl Draft<'_> {
         Ok((name, csr))
     }
 
-    /// Has the diary tell of a refusal, unless there are too many. What was prepared before it did not happen.
-    pub(super) fn refused(&mut self, kind: Kind, line: Line) {
+    /// Audits a rejection, subject to the rate limit. Discards the pending audit lines, whose changes did not take
+    /// effect.
+    pub(super) fn audit_refusal(&mut self, kind: Kind, line: Line) {
         let mut refusals = self.authority.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let told = refusals.count(kind, seconds(self.now));
-        self.lines = told.map(|left_out| Line { left_out, ..line }).into_iter().collect();
+        let suppressed = refusals.count(kind, seconds(self.now));
+        self.lines = suppressed.map(|left_out| Line { left_out, ..line }).into_iter().collect();
     }
 
-    /// What the token was used for, and whether it is used only now.
+    /// Consumes the token, or looks up its earlier use with the same key. Also returns whether this is the first use.
     fn enrol(
         &mut self,
         token: TokenId,
@@ -130,7 +135,7 @@ impl Draft<'_> {
         csr: &Csr,
     ) -> Result<(Used, bool), JoinRefusal> {
         let key = sha256(&csr.key.spki());
-        if let Some(used) = self.registry.answer_of(token, &key)? {
+        if let Some(used) = self.registry.previous_use(token, &key)? {
             return Ok((used.clone(), false));
         }
         let name = name.unwrap_or_else(|| params.name.clone());
@@ -145,7 +150,7 @@ impl Draft<'_> {
         };
         self.registry.use_token(token, used.clone())?;
         let line = certified.line(Event::CertificateIssued);
-        self.lines.push(Line { ignored: csr.wishes.clone(), ..line });
+        self.lines.push(Line { ignored: csr.extensions.clone(), ..line });
         Ok((used, true))
     }
 
@@ -155,10 +160,10 @@ impl Draft<'_> {
         peer: &PeerIdentity,
         params: &RenewParams,
     ) -> Result<Enrolled, RenewRefusal> {
-        match self.renewed(peer, params) {
+        match self.try_renew(peer, params) {
             Ok(certified) => Ok(self.enrolled(&certified)),
             Err(refusal) => {
-                self.not_renewed(peer, &refusal);
+                self.audit_refused_renewal(peer, &refusal);
                 Err(refusal)
             }
         }
@@ -171,20 +176,23 @@ impl Draft<'_> {
         exporter: &[u8; 32],
         from: &str,
     ) -> Result<Enrolled, RenewRefusal> {
-        let Some(peer) = self.proven_holder(params, exporter) else {
+        let Some(peer) = self.authenticate_holder(params, exporter) else {
             let from = Some(from.chars().take(FROM_CHARS_MAX).collect());
             let reason = Some(RenewRefusal::Unknown.to_string());
-            self.refused(Kind::Stranger, Line { from, reason, ..Line::new(Event::RenewalRefused) });
+            self.audit_refusal(
+                Kind::Unauthenticated,
+                Line { from, reason, ..Line::new(Event::RenewalRefused) },
+            );
             return Err(RenewRefusal::Unknown);
         };
         let renewal = RenewParams { csr: params.csr.clone() };
-        match self.is_renewable(&peer).and_then(|()| self.renewed(&peer, &renewal)) {
+        match self.check_renewable(&peer).and_then(|()| self.try_renew(&peer, &renewal)) {
             Ok(certified) => Ok(self.enrolled(&certified)),
             Err(refusal) => {
-                self.not_renewed(&peer, &refusal);
+                self.audit_refused_renewal(&peer, &refusal);
                 match refusal {
-                    // Nobody else can tell it, because everybody refuses it first: it is shown the list, and no
-                    // certificate.
+                    // All other members reject this peer's handshake, so it can only learn of its revocation here.
+                    // Return the trust list without a certificate.
                     RenewRefusal::Revoked => Ok(enrolled(&self.registry, Vec::new(), seconds(self.now))),
                     refusal => Err(refusal),
                 }
@@ -192,24 +200,24 @@ impl Draft<'_> {
         }
     }
 
-    /// Who asks with a certificate that opens no connection: an authority that is trusted now has signed it, and its
-    /// key the proof.
-    pub(super) fn proven_holder(
+    /// Authenticates the holder of a possibly expired certificate. A currently trusted CA must have signed the
+    /// certificate, and the certificate's key the proof.
+    pub(super) fn authenticate_holder(
         &self,
         params: &RenewExpiredParams,
         exporter: &[u8; 32],
     ) -> Option<PeerIdentity> {
         let certificate = CertificateDer::from(&params.certificate[..]);
-        let facts = Facts::of(&certificate).ok()?;
-        if !is_proven(&facts.public_key, params, exporter) {
+        let parsed = ParsedCertificate::of(&certificate).ok()?;
+        if !is_valid_proof(&parsed.public_key, params, exporter) {
             return None;
         }
         let trust = Trust::own(&self.registry.trust.signed()).ok()?;
-        leads_to(&trust, &[certificate]).then(|| holder(&facts).ok()).flatten()
+        is_trusted_client(&trust, &[certificate]).then(|| holder(&parsed).ok()).flatten()
     }
 
-    /// Whether what is remembered lets a certificate be renewed that may be over.
-    fn is_renewable(&self, peer: &PeerIdentity) -> Result<(), RenewRefusal> {
+    /// Checks that the registry permits renewing a possibly expired certificate.
+    fn check_renewable(&self, peer: &PeerIdentity) -> Result<(), RenewRefusal> {
         if self.registry.is_revoked(peer.node, &peer.serial) {
             return Err(RenewRefusal::Revoked);
         }
@@ -225,7 +233,7 @@ impl Draft<'_> {
         }
     }
 
-    fn not_renewed(&mut self, peer: &PeerIdentity, refusal: &RenewRefusal) {
+    fn audit_refused_renewal(&mut self, peer: &PeerIdentity, refusal: &RenewRefusal) {
         let line = Line {
             node: Some(peer.node),
             role: Some(peer.role),
@@ -234,10 +242,14 @@ impl Draft<'_> {
             reason: Some(refusal.to_string()),
             ..Line::new(Event::RenewalRefused)
         };
-        self.refused(Kind::Member, line);
+        self.audit_refusal(Kind::Member, line);
     }
 
-    fn renewed(&mut self, peer: &PeerIdentity, params: &RenewParams) -> Result<NewCertificate, RenewRefusal> {
+    fn try_renew(
+        &mut self,
+        peer: &PeerIdentity,
+        params: &RenewParams,
+    ) -> Result<NewCertificate, RenewRefusal> {
         if peer.role == lineside_wire::Role::Admin {
             return Err(RenewRefusal::Role(peer.role));
         }
@@ -247,7 +259,7 @@ impl Draft<'_> {
         if self.registry.is_in_doubt(peer.node, &peer.serial, self.now) {
             return Err(RenewRefusal::InDoubt);
         }
-        let within = self.authority.lifetimes.of(peer.role) / RENEWALS_PART;
+        let within = self.authority.lifetimes.of(peer.role) / RENEWAL_WINDOW_DIVISOR;
         if self.registry.issued_within(peer.node, within, self.now) >= RENEWALS_MAX {
             return Err(RenewRefusal::TooOften { within });
         }
@@ -255,18 +267,18 @@ impl Draft<'_> {
         let subject = Subject { role: peer.role, node: peer.node, name: peer.name.clone() };
         let certified = self.certify(&csr.key, &subject)?;
         let line = certified.line(Event::CertificateRenewed);
-        self.lines.push(Line { replaces: Some(peer.serial.clone()), ignored: csr.wishes, ..line });
+        self.lines.push(Line { replaces: Some(peer.serial.clone()), ignored: csr.extensions, ..line });
         Ok(certified)
     }
 
     /// See [`Authority::sign`](super::Authority::sign).
     pub(super) fn sign(&mut self, csr: &[u8], subject: &Subject) -> Result<Enrolled, AuthorityError> {
         let csr = csr::read(csr)?;
-        let certified = self.issue(&csr.key, subject, csr.wishes)?;
+        let certified = self.issue(&csr.key, subject, csr.extensions)?;
         Ok(self.enrolled(&certified))
     }
 
-    /// Makes a certificate on a person's word.
+    /// Issues a certificate at an operator's request.
     pub(super) fn issue(
         &mut self,
         key: &impl PublicKeyData,

@@ -1,11 +1,11 @@
-//! Where the authority lies on the disk, and the lock that makes its changes one after the other.
+//! The CA's files, and the lock that serialises changes to them.
 //!
 //! ```text
-//! lock             whoever changes something holds it
-//! registry.json    the index: what it does not name is not there
+//! lock             held during every change
+//! registry.json    the index: generations that it does not list are ignored
 //! ca-g<N>.pem      a generation's certificate        ca-g<N>.key   its key, sealed when there is a passphrase
-//! cross-g<N>.pem   generation N as N-1 signed it, while a rotation runs
-//! audit.jsonl      the diary
+//! cross-g<N>.pem   generation N signed by N-1, during a rotation
+//! audit.jsonl      the audit log
 //! restored.json    while a restored CA is held: the nodes that it revokes when it resumes
 //! ```
 
@@ -30,16 +30,16 @@ use crate::{
 
 const REGISTRY: &str = "registry.json";
 const LOCK: &str = "lock";
-/// Times that a held lock is tried, and the wait between two: together longer than any change takes on a slow card, and
-/// within the time that a joiner waits.
+/// The number of attempts to take the lock, `LOCK_WAIT` apart. The total is longer than any change takes on a slow SD
+/// card, and shorter than a joiner's timeout.
 const LOCK_TRIES: u32 = if cfg!(test) { 50 } else { 500 };
 const LOCK_WAIT: Duration = Duration::from_millis(10);
 
-/// The directory of an authority.
+/// A CA's directory.
 #[derive(Debug)]
 pub(super) struct Files {
     directory: PathBuf,
-    /// Lets a test see what a full disk does.
+    /// Simulates a full disk.
     #[cfg(test)]
     pub(super) full: std::sync::atomic::AtomicBool,
 }
@@ -65,7 +65,7 @@ impl Files {
         self.directory.join(format!("ca-g{generation}.key"))
     }
 
-    /// A key file that is to take the place of another: see [`super::keys::replace`].
+    /// The path at which [`super::keys::replace`] stages a key file.
     pub(super) fn next_key_path(&self, generation: u32) -> PathBuf {
         self.directory.join(format!("ca-g{generation}.key.next"))
     }
@@ -78,7 +78,7 @@ impl Files {
         self.directory.join("restored.json")
     }
 
-    /// A failure to look counts as no hold: nothing else in the directory can be read then either.
+    /// Returns whether the CA is held. An I/O error counts as no hold, since the other files are then unreadable too.
     pub(super) fn is_held(&self) -> bool {
         disk::is_there(&self.hold_path()).unwrap_or(false)
     }
@@ -93,8 +93,8 @@ impl Files {
         }
     }
 
-    /// Whether there is an authority, whole or not.
-    pub(super) fn is_there(&self) -> Result<bool, AuthorityError> {
+    /// Returns whether the directory contains a CA, even an incomplete one.
+    pub(super) fn exists(&self) -> Result<bool, AuthorityError> {
         let names = match fs::read_dir(&self.directory) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -112,16 +112,16 @@ impl Files {
         Ok(false)
     }
 
-    /// Reads the registry of an authority that should be here; says when there is none, or half of one.
+    /// Checks the directory and reads the registry, with distinct errors for a missing and an incomplete CA.
     pub(super) fn existing_registry(&self) -> Result<Registry, AuthorityError> {
-        if !self.is_there()? {
+        if !self.exists()? {
             return Err(AuthorityError::Missing(self.directory.clone()));
         }
         self.check()?;
         self.registry()
     }
 
-    /// Checks that the directory is only ours.
+    /// Checks that the directory is private.
     pub(super) fn check(&self) -> Result<(), AuthorityError> {
         Ok(disk::check_directory(&self.directory)?)
     }
@@ -140,7 +140,7 @@ impl Files {
         Err(AuthorityError::Busy(path))
     }
 
-    /// Reads the registry as it is on the disk now.
+    /// Reads the registry from disk.
     pub(super) fn registry(&self) -> Result<Registry, AuthorityError> {
         let path = self.registry_path();
         let text = self.read(&path)?;
@@ -174,7 +174,7 @@ impl Files {
         disk::write_whole(path, bytes, mode).map_err(AuthorityError::file(path))
     }
 
-    /// Reads a file that has to be there.
+    /// Reads a required file.
     pub(super) fn read(&self, path: &Path) -> Result<String, AuthorityError> {
         match fs::read_to_string(path) {
             Ok(text) => Ok(text),
@@ -188,7 +188,7 @@ impl Files {
         }
     }
 
-    /// Removes a file, whether it is there or not.
+    /// Removes a file if it exists.
     pub(super) fn remove(&self, path: &Path) -> Result<(), AuthorityError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(AuthorityError::file(path)(error)),
@@ -197,13 +197,13 @@ impl Files {
     }
 
     /// Removes the files of generations that were trusted before a change and are not after it.
-    pub(super) fn remove_gone(
+    pub(super) fn remove_retired(
         &self,
         before: &BTreeSet<u32>,
         after: &BTreeSet<u32>,
     ) -> Result<(), AuthorityError> {
-        for gone in before.difference(after).copied() {
-            let paths = [self.key_path(gone), self.next_key_path(gone), self.certificate_path(gone)];
+        for retired in before.difference(after).copied() {
+            let paths = [self.key_path(retired), self.next_key_path(retired), self.certificate_path(retired)];
             paths.iter().try_for_each(|path| self.remove(path))?;
         }
         if after.len() == 1 {
@@ -216,7 +216,7 @@ impl Files {
         fs::rename(from, to).map_err(AuthorityError::file(to))
     }
 
-    /// Makes sure that the names in the directory outlive a power cut.
+    /// Syncs the directory, so that its entries survive a power cut.
     pub(super) fn sync(&self) -> Result<(), AuthorityError> {
         disk::sync_directory(&self.directory).map_err(AuthorityError::file(&self.directory))
     }
@@ -226,18 +226,18 @@ impl Files {
             .map_err(AuthorityError::file(&self.directory.join("audit.jsonl")))
     }
 
-    /// As [`Files::audit`], for refusals.
-    pub(super) fn note(&self, lines: &[Line], now: SystemTime) -> Result<(), AuthorityError> {
-        audit::note(&self.directory, lines, now)
+    /// Appends rejections to the audit log, without syncing it.
+    pub(super) fn audit_unsynced(&self, lines: &[Line], now: SystemTime) -> Result<(), AuthorityError> {
+        audit::append_unsynced(&self.directory, lines, now)
             .map_err(AuthorityError::file(&self.directory.join("audit.jsonl")))
     }
 
-    /// Another number for another registry file; 0 when there is none.
+    /// Returns a hash of the registry file's metadata, or 0 if the file is missing.
     pub(super) fn version(&self) -> u64 {
         let Ok(metadata) = fs::metadata(self.registry_path()) else { return 0 };
         let mut hasher = DefaultHasher::new();
         (metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()).hash(&mut hasher);
-        // Who may read it can change without a byte of it.
+        // Permissions can change without a change of the contents.
         (metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
         hasher.finish()
     }

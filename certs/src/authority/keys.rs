@@ -1,4 +1,4 @@
-//! The generations' certificates and keys, as they are held in memory.
+//! The certificates and keys of the CA generations, in memory.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -16,39 +16,39 @@ use crate::{
     disk,
     names::parse_cluster_uri,
     passphrase::{self, SealError},
-    x509::{Facts, since_1970},
+    x509::{ParsedCertificate, since_1970},
 };
 
-/// The authorities that the cluster trusts, with the keys that are here.
+/// The trusted CA generations, with the private keys that this host has.
 pub(super) struct AuthorityKeys {
-    /// Oldest first; the last one signs.
-    pub(super) authorities: Vec<Arc<HeldAuthority>>,
-    /// The last one's certificate as the one before it signed it, while a rotation runs.
+    /// The generations, oldest first. The last one issues certificates.
+    pub(super) authorities: Vec<Arc<LoadedAuthority>>,
+    /// During a rotation, the issuing generation's certificate as signed by the retiring one.
     pub(super) cross: Option<CertificateDer<'static>>,
 }
 
-/// One of them.
-pub(super) struct HeldAuthority {
+/// A loaded CA generation.
+pub(super) struct LoadedAuthority {
     pub(super) generation: u32,
     pub(super) certificate: CertificateDer<'static>,
     pub(super) pem: String,
-    /// SHA-256 of its SPKI.
+    /// The SHA-256 of the certificate's SPKI.
     pub(super) fingerprint: [u8; 32],
     pub(super) not_after: SystemTime,
     point: Vec<u8>,
-    /// `None` when another holder began this generation.
+    /// The signing key, or `None` if another CA host created this generation.
     pub(super) issuer: Option<Issuer<'static, KeyPair>>,
 }
 
-impl HeldAuthority {
-    /// Whether this authority's key made a signature.
+impl LoadedAuthority {
+    /// Verifies a signature with this generation's key.
     pub(super) fn has_signed(&self, bytes: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &self.point).verify(bytes, signature).is_ok()
     }
 }
 
 impl AuthorityKeys {
-    /// Loads what a registry names; what `before` has already is not read again.
+    /// Loads the registry's generations, reusing those in `before`.
     pub(super) fn load(
         files: &Files,
         registry: &Registry,
@@ -71,13 +71,13 @@ impl AuthorityKeys {
         Ok(Self { authorities, cross })
     }
 
-    /// Whether this is what a registry names.
-    pub(super) fn fits(&self, registry: &Registry) -> bool {
+    /// Returns whether exactly the registry's generations are loaded.
+    pub(super) fn matches(&self, registry: &Registry) -> bool {
         self.authorities.len() == registry.generations.len()
             && registry.generations.iter().all(|generation| self.find(generation).is_some())
     }
 
-    fn find(&self, generation: &Generation) -> Option<&Arc<HeldAuthority>> {
+    fn find(&self, generation: &Generation) -> Option<&Arc<LoadedAuthority>> {
         self.authorities.iter().find(|authority| {
             authority.generation == generation.number
                 && authority.fingerprint == generation.fingerprint
@@ -85,8 +85,8 @@ impl AuthorityKeys {
         })
     }
 
-    /// The authority that signs.
-    pub(super) fn issuing(&self) -> &HeldAuthority {
+    /// The generation that signs new certificates.
+    pub(super) fn issuing(&self) -> &LoadedAuthority {
         self.authorities.last().expect("a registry has a generation")
     }
 
@@ -96,12 +96,11 @@ impl AuthorityKeys {
     }
 }
 
-/// Makes a key.
 pub(super) fn generate() -> Result<KeyPair, AuthorityError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// What a key file holds.
+/// Encodes a key for its file, sealed if there is a passphrase.
 pub(super) fn file_text(key: &KeyPair, passphrase: Option<&str>) -> Zeroizing<String> {
     let pem = Zeroizing::new(key.serialize_pem());
     match passphrase {
@@ -110,10 +109,10 @@ pub(super) fn file_text(key: &KeyPair, passphrase: Option<&str>) -> Zeroizing<St
     }
 }
 
-/// Writes all keys anew, under another passphrase or none.
+/// Rewrites all keys with another passphrase, or with none.
 ///
-/// They are written beside the old ones before the first takes its place: a power cut in between leaves files of which
-/// one passphrase, the old one or the new one, opens all.
+/// All new files are staged before the first is renamed. After a power cut, either the old or the new passphrase
+/// therefore decrypts every key.
 pub(super) fn replace(
     files: &Files,
     held: &AuthorityKeys,
@@ -137,7 +136,7 @@ pub(super) fn replace(
     files.sync()
 }
 
-/// Checks that a passphrase (or none) is the one under which a key lies on the disk.
+/// Checks that a stored key is encrypted with `passphrase`, or is unencrypted if that is `None`.
 pub(super) fn check_passphrase(
     files: &Files,
     generation: u32,
@@ -156,21 +155,22 @@ fn load_authority(
     registry: &Registry,
     generation: &Generation,
     passphrase: Option<&str>,
-) -> Result<HeldAuthority, AuthorityError> {
+) -> Result<LoadedAuthority, AuthorityError> {
     let path = files.certificate_path(generation.number);
     let (pem, certificate) = read_certificate(files, &path)?;
-    let facts = Facts::of(&certificate).map_err(|error| AuthorityError::damaged(&path, error))?;
-    let cluster = facts.only_uri().ok().and_then(parse_cluster_uri);
-    if !facts.is_authority || cluster != Some(registry.cluster) {
+    let parsed =
+        ParsedCertificate::of(&certificate).map_err(|error| AuthorityError::damaged(&path, error))?;
+    let cluster = parsed.only_uri().ok().and_then(parse_cluster_uri);
+    if !parsed.is_authority || cluster != Some(registry.cluster) {
         return Err(AuthorityError::damaged(&path, "it is not the certificate of this cluster's CA"));
     }
-    let fingerprint = facts.spki_sha256;
+    let fingerprint = parsed.spki_sha256;
     if fingerprint != generation.fingerprint {
         return Err(AuthorityError::damaged(&path, "its key does not match registry.json"));
     }
     let issuer = if generation.held {
         let key = read_key(files, generation.number, passphrase)?;
-        if facts.public_key != key.der_bytes() {
+        if parsed.public_key != key.der_bytes() {
             let reason = format!("it does not belong to ca-g{}.pem", generation.number);
             return Err(AuthorityError::damaged(&files.key_path(generation.number), reason));
         }
@@ -178,13 +178,13 @@ fn load_authority(
     } else {
         None
     };
-    Ok(HeldAuthority {
+    Ok(LoadedAuthority {
         generation: generation.number,
         certificate,
         pem,
         fingerprint,
-        not_after: since_1970(facts.not_after),
-        point: facts.public_key,
+        not_after: since_1970(parsed.not_after),
+        point: parsed.public_key,
         issuer,
     })
 }
@@ -205,7 +205,7 @@ fn read_key(files: &Files, generation: u32, passphrase: Option<&str>) -> Result<
         Ok(key) => return Ok(key),
         Err(error) => error,
     };
-    // A change of the passphrase that was cut off after the first of two keys.
+    // A passphrase change may have been interrupted after the first of two keys.
     let next = files.next_key_path(generation);
     if matches!(error, AuthorityError::WrongPassphrase(_) | AuthorityError::Locked(_))
         && disk::is_there(&next).map_err(AuthorityError::file(&next))?

@@ -1,4 +1,4 @@
-//! What the authority is asked for and answers with.
+//! The parameter and result types of CA operations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,82 +9,82 @@ use zeroize::Zeroizing;
 
 use crate::{ApiKeyId, TokenId};
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// What the holder may be.
+    /// The holder's role.
     pub role: Role,
-    /// The holder's id: fresh for a new machine, the same for a new certificate of a known one.
+    /// The holder's id. A new machine gets a random one, and a known machine keeps its own.
     pub node: NodeId,
-    /// The holder's name for people.
+    /// The holder's display name.
     pub name: String,
 }
 
 impl Subject {
-    /// A new holder with a fresh random id.
+    /// Creates a subject with a random node id.
     #[must_use]
     pub fn new(role: Role, name: impl Into<String>) -> Self {
         Self { role, node: NodeId::from_bytes(rand::rng().random()), name: name.into() }
     }
 }
 
-/// A certificate with its key, and the authority's certificate.
+/// An issued certificate with its private key and the CA certificates.
 pub struct Issued {
     /// The certificate, PEM.
     pub certificate: String,
-    /// Its private key, PEM; wiped from memory when dropped.
+    /// The private key, PEM. It is zeroised on drop.
     pub key: Zeroizing<String>,
-    /// The authorities' certificates, PEM.
+    /// The CA certificates, PEM.
     pub authority: String,
-    /// Whom the cluster trusts.
+    /// The cluster's trust list.
     pub trust: Option<SignedTrust>,
 }
 
-/// What a token is to be good for.
+/// The options of a new join token.
 #[derive(Clone, Debug)]
 pub struct TokenOrder {
-    /// What the joiner may be: node, gateway or client.
+    /// The role that the token grants: node, gateway or client.
     pub role: Role,
-    /// The joiner's name, if it is not to choose one itself.
+    /// The joiner's name, or `None` to let the joiner choose.
     pub name: Option<String>,
-    /// How long it can be used; at most [`TOKEN_LIFETIME_MAX`].
+    /// How long the token is valid, at most [`TOKEN_LIFETIME_MAX`].
     pub lifetime: Duration,
 }
 
-/// How long a token can be used when nobody says.
+/// The default lifetime of a token.
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(15 * 60);
-/// The longest that a token can be usable.
+/// The maximum lifetime of a token.
 pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// What became of a token.
+/// The state of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenState {
-    /// It can be used.
+    /// The token can be used.
     Open,
-    /// It was used.
+    /// The token was used.
     Used,
-    /// Its time is over.
+    /// The token expired unused.
     Expired,
-    /// It was taken back.
+    /// The token was revoked.
     Revoked,
 }
 
-/// A token as the authority knows it: without its secret.
+/// The CA's record of a token, without the secret.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct TokenRow {
-    /// Its public part.
+    /// The token's public id.
     #[serde(serialize_with = "serialize_text")]
     pub id: TokenId,
-    /// What the joiner may be.
+    /// The role that the token grants.
     pub role: Role,
     /// The joiner's name, if it is fixed.
     pub name: Option<String>,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     pub expires: u64,
-    /// What became of it.
+    /// The token's state.
     pub state: TokenState,
-    /// The node that used it.
+    /// The node that joined with the token.
     pub used_by: Option<NodeId>,
 }
 
@@ -95,26 +95,28 @@ fn serialize_text<T: std::fmt::Display, S: serde::Serializer>(
     serializer.collect_str(id)
 }
 
-/// What an API key is to be good for.
+/// The options of a new API key.
 #[derive(Clone, Debug)]
 pub struct ApiKeyOrder {
-    /// Its name for people. Several keys can have one, such as the old and the new key of a machine.
+    /// The display name. Several keys can share a name, such as a machine's old and new key.
     pub name: String,
-    /// Models that it may use: names, or patterns with `*`.
+    /// The models that the key may use, as names or patterns with `*`.
     pub models: Vec<String>,
-    /// Methods that it may use: some of [`API_KEY_METHODS`], or patterns with `*` that fit some. With
-    /// [`API_KEY_LOCAL_ONLY`](lineside_wire::API_KEY_LOCAL_ONLY) among them, the key is local-only.
+    /// The methods that the key may call: entries of [`API_KEY_METHODS`], or patterns with `*` that match at least one.
+    /// The entry [`API_KEY_LOCAL_ONLY`](lineside_wire::API_KEY_LOCAL_ONLY) makes the key local-only.
     pub methods: Vec<String>,
-    /// How long it can be used, at most [`API_KEY_LIFETIME_MAX`]; `None` until it is revoked.
+    /// How long the key is valid, at most [`API_KEY_LIFETIME_MAX`]. With `None`, it is valid until revoked.
     pub lifetime: Option<Duration>,
-    /// Requests per second, instead of the gateway's own limit.
+    /// The rate limit in requests per second, which overrides the gateway's.
     pub rate: Option<u32>,
-    /// Requests at once, instead of the gateway's own limit; only beside `rate`.
+    /// The burst size in requests, which overrides the gateway's. Requires `rate`.
     pub burst: Option<u32>,
 }
 
-/// What an API key can be allowed. Those that a gateway allows together stand for each other: `models.list` and
-/// `models.get`, the three about the cluster, and cordoning a machine and taking that back.
+/// The methods that an API key can be granted.
+///
+/// A gateway authorises some as a group, so that each implies the others: `models.list` and `models.get`, the three
+/// cluster methods, and cordoning and uncordoning a machine.
 pub const API_KEY_METHODS: [&str; PATTERN_METHODS.len() + NAMED_METHODS.len()] = {
     let mut all = [""; _];
     let (by_pattern, by_name) = all.split_at_mut(PATTERN_METHODS.len());
@@ -123,7 +125,7 @@ pub const API_KEY_METHODS: [&str; PATTERN_METHODS.len() + NAMED_METHODS.len()] =
     all
 };
 
-/// The methods that a `*` can stand for.
+/// The methods that a `*` can match.
 const PATTERN_METHODS: [&str; 10] = [
     method::INFER,
     method::MODELS_LIST,
@@ -137,68 +139,68 @@ const PATTERN_METHODS: [&str; 10] = [
     API_KEY_LOGGING,
 ];
 
-/// One of [`API_KEY_METHODS`] that is no call between members: to see and change what a gateway logs.
+/// The entry of [`API_KEY_METHODS`] for viewing and changing what a gateway logs. It is not a method between members.
 pub const API_KEY_LOGGING: &str = "logging";
 
-/// How long an API key can be used when nobody says: it is in a program, and nobody renews it by itself.
+/// The default lifetime of an API key. It is long because keys are embedded in programs and not renewed automatically.
 pub const API_KEY_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The longest that an API key with an end can be usable: as long as an authority.
+/// The maximum lifetime of an API key that expires, which equals the lifetime of a CA.
 pub const API_KEY_LIFETIME_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 
-/// What became of an API key.
+/// The state of an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ApiKeyState {
-    /// It can be used.
+    /// The key can be used.
     Live,
-    /// Its time is over.
+    /// The key has expired.
     Expired,
-    /// It was taken back.
+    /// The key was revoked.
     Revoked,
 }
 
-/// An API key as the authority knows it: without its secret.
+/// The CA's record of an API key, without the secret.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct ApiKeyRow {
-    /// Its public part.
+    /// The key's public id.
     #[serde(serialize_with = "serialize_text")]
     pub id: ApiKeyId,
-    /// Its name for people.
+    /// The display name.
     pub name: String,
-    /// Models that it may use.
+    /// The models that the key may use.
     pub models: Vec<String>,
-    /// Methods that it may use.
+    /// The methods that the key may call.
     pub methods: Vec<String>,
-    /// When it was made, in seconds since 1970; `None` where another machine with the authority's key made it.
+    /// The creation time in seconds since 1970, or `None` if another CA host created the key.
     pub created: Option<u64>,
-    /// When it ends, in seconds since 1970; `None` never.
+    /// The expiry time in seconds since 1970, or `None` if the key never expires.
     pub expires: Option<u64>,
-    /// Requests per second, where it has a limit of its own.
+    /// The key's own rate limit in requests per second, if any.
     pub rate: Option<u32>,
-    /// Requests at once, where it has a limit of its own.
+    /// The key's own burst size in requests, if any.
     pub burst: Option<u32>,
-    /// What became of it.
+    /// The key's state.
     pub state: ApiKeyState,
 }
 
-/// A certificate that was issued, and has not been over for long.
+/// The CA's record of an issued certificate, which is retained for a limited time after expiry.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct IssuedRow {
-    /// Its serial number, lower-case hexadecimal.
+    /// The serial number, in lower-case hexadecimal.
     pub serial: String,
-    /// Its holder.
+    /// The holder's node id.
     pub node: NodeId,
     /// The holder's role.
     pub role: Role,
     /// The holder's name.
     pub name: String,
-    /// Which authority signed it.
+    /// The CA generation that signed the certificate.
     pub generation: u32,
-    /// When it was issued, in seconds since 1970.
+    /// The time of issue, in seconds since 1970.
     pub issued: u64,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since 1970.
     pub not_after: u64,
-    /// When it was revoked, in seconds since 1970.
+    /// The time of revocation, in seconds since 1970.
     pub revoked: Option<u64>,
 }
 
@@ -207,33 +209,36 @@ pub struct IssuedRow {
 pub enum Revoke {
     /// Every certificate of a node, and the node id itself.
     Node(NodeId),
-    /// One certificate: by its serial number, hexadecimal. Others that the node had by then stay good until they end, and
-    /// are not renewed: whoever had this one may have got them.
+    /// One certificate, by its hexadecimal serial number.
+    ///
+    /// The node's other existing certificates stay valid until they expire, but are not renewed, since they may have
+    /// been obtained with the revoked one.
     Serial(String),
 }
 
-/// How far a rotation has come.
+/// The progress of a CA rotation.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Rotation {
-    /// Generation that signs now.
+    /// The generation that signs new certificates.
     pub issuing: u32,
-    /// Generation that is to go; `None` when no rotation runs.
+    /// The generation that is being retired, or `None` if no rotation is in progress.
     pub retiring: Option<u32>,
-    /// Members (node, gateway) and clients whose newest certificate, not over and not revoked, is of the retiring generation.
+    /// The nodes, gateways and clients whose newest unexpired, unrevoked certificate is from the retiring generation.
     pub waiting: Vec<IssuedRow>,
 }
 
-/// How long certificates live. A member tolerates that the authority is off for half of it: it renews before the middle.
+/// Certificate lifetimes. A member renews in the first half of its lifetime, so it tolerates a CA outage of the other
+/// half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetimes {
-    /// Of nodes and gateways.
+    /// The lifetime of node and gateway certificates.
     pub member: Duration,
-    /// Of clients.
+    /// The lifetime of client certificates.
     pub client: Duration,
-    /// Of admins.
+    /// The lifetime of admin certificates.
     pub admin: Duration,
-    /// How long after its end a certificate can still be renewed by its holder; zero: not at all. So long the authority
-    /// remembers what it issued and took back.
+    /// How long after its expiry a certificate can still be renewed. Zero disables this. The CA retains its records of
+    /// certificates and revocations for the same time.
     pub renew_expired_within: Duration,
 }
 
@@ -245,7 +250,6 @@ impl Default for Lifetimes {
 }
 
 impl Lifetimes {
-    /// Of a role.
     pub(crate) const fn of(&self, role: Role) -> Duration {
         match role {
             Role::Node | Role::Gateway => self.member,
@@ -254,13 +258,14 @@ impl Lifetimes {
         }
     }
 
-    /// The longest: whatever was issued before a moment is over so long after it.
+    /// The longest lifetime of any role, after which every existing certificate has expired.
     pub(crate) fn longest(&self) -> Duration {
         self.member.max(self.client).max(self.admin)
     }
 }
 
-/// Certificates that the join protocol shows: one for each generation whose key is here, each with its authority's
-/// certificate behind it, by the SHA-256 of that authority's SPKI.
+/// The certificates that a CA host presents to joiners, indexed by the SHA-256 of their CA's SPKI.
+///
+/// There is one for each generation whose key the host has, followed by that generation's CA certificate.
 #[derive(Clone, Debug, Default)]
 pub struct JoinCertificates(pub(crate) Vec<([u8; 32], Arc<rustls::sign::CertifiedKey>)>);

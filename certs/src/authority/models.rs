@@ -1,4 +1,4 @@
-//! Signatures of models: the authority's word that a model with these contents may run in its cluster.
+//! Model signatures, by which the CA approves a model's contents for its cluster.
 
 use std::time::SystemTime;
 
@@ -13,11 +13,10 @@ use crate::{
 };
 
 impl Authority {
-    /// Signs a model by its name and the hash of its files, for whichever version they become; gives the text of the
-    /// signature's file.
+    /// Signs a model's name and content hash, regardless of its version. Returns the text of the signature file.
     ///
     /// # Errors
-    /// The key that signs for the cluster is not here, or the disk fails.
+    /// This host lacks the issuing CA's key, or disk I/O fails.
     pub fn sign_model(
         &self,
         name: &ModelName,

@@ -1,4 +1,4 @@
-//! Signs trust lists and the revocation lists in them, and reads what another holder signed.
+//! Signs trust lists and their certificate revocation lists (CRLs), and verifies the lists of other CA hosts.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,33 +14,33 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 use super::{
     AuthorityError,
     keys::AuthorityKeys,
-    registry::{KeysOfList, Plan, PublishedList, Registry, Seen, SeenAuthority},
+    registry::{ListedKeys, Plan, PublishedList, Registry, RemoteAuthority, RemoteList},
 };
 use crate::{
     Trust, TrustError,
     encoding::{from_hex, to_hex},
     trust::{encode, signed_bytes},
-    x509::{Facts, since_1970},
+    x509::{ParsedCertificate, since_1970},
 };
 
-/// When a revocation list should have been followed by another. A list that is older is an alarm and no outage: it is
-/// still the newest that is known.
+/// The time until a CRL's `nextUpdate`. A stale CRL is cause for an alarm but not an outage, since it is still the
+/// newest one known.
 const CRL_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Highest number that is taken from another holder: there have to be numbers above it.
+/// The highest list number accepted from another CA host, so that the number can always be incremented.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// Signs the next trust list, with a number above `above`, and puts it in force. `seen` is a list of another holder, which
-/// may have newer revocation lists of authorities whose keys are not here.
+/// Signs the next trust list with a number greater than `above`, and makes it current. `remote` is another CA host's
+/// list, which may have newer CRLs for generations whose keys this host lacks.
 pub(super) fn publish(
     registry: &mut Registry,
     held: &AuthorityKeys,
     above: u64,
-    seen: Option<&Trust>,
+    remote: Option<&Trust>,
     now: SystemTime,
 ) -> Result<(), AuthorityError> {
     let plan = registry.plan(above, now);
-    let document = document(registry, held, seen, &plan)?;
+    let document = document(registry, held, remote, &plan)?;
     let bytes = signed_bytes(&document);
     let keys = held.authorities.iter().filter_map(|one| Some((one.generation, one.issuer.as_ref()?.key())));
     let signatures = keys.map(|(generation, key)| {
@@ -48,7 +48,7 @@ pub(super) fn publish(
     });
     let signatures = signatures.collect::<Result<Vec<_>, AuthorityError>>()?;
     let signed = SignedTrust { document: ByteBuf::from(document), signatures };
-    // What members could not take must not replace what they have.
+    // Never publish a list that members would reject.
     let stamp = Trust::own(&signed)?.stamp();
     registry.publish(PublishedList::of(&signed, stamp.number, stamp.hash, plan.signed_at));
     Ok(())
@@ -57,10 +57,10 @@ pub(super) fn publish(
 fn document(
     registry: &Registry,
     held: &AuthorityKeys,
-    seen: Option<&Trust>,
+    remote: Option<&Trust>,
     plan: &Plan,
 ) -> Result<Vec<u8>, AuthorityError> {
-    // Of an authority whose key is not here, the newest revocation list that is known stays.
+    // A generation whose key this host lacks keeps its newest known CRL.
     let before = if held.authorities.iter().all(|authority| authority.issuer.is_some()) {
         None
     } else {
@@ -71,7 +71,7 @@ fn document(
         let crl = if let Some(issuer) = &authority.issuer {
             revocation_list(issuer, plan, revoked)?
         } else {
-            let known = before.iter().chain(seen).flat_map(|trust| &trust.roots);
+            let known = before.iter().chain(remote).flat_map(|trust| &trust.roots);
             let known =
                 known.filter(|root| root.generation == *generation).max_by_key(|root| root.crl_number);
             let known = known.and_then(|root| root.crl.clone());
@@ -95,7 +95,7 @@ fn document(
     }))
 }
 
-/// A revocation list has the number of the trust list for which it is made: it only grows, too.
+/// Signs a CRL. It takes the number of its trust list, so CRL numbers only increase too.
 fn revocation_list(
     issuer: &Issuer<'static, KeyPair>,
     plan: &Plan,
@@ -119,35 +119,36 @@ fn revocation_list(
     Ok(params.signed_by(issuer)?.into())
 }
 
-/// Reads what another holder of one of these keys published.
+/// Verifies and parses a trust list that another CA host published.
 pub(super) fn read(
     signed: &SignedTrust,
     registry: &Registry,
     held: &AuthorityKeys,
-) -> Result<(Seen, Trust), AuthorityError> {
+) -> Result<(RemoteList, Trust), AuthorityError> {
     let trust = Trust::own(signed)?;
     if trust.cluster() != registry.cluster {
         return Err(TrustError::OtherCluster { found: trust.cluster(), own: registry.cluster }.into());
     }
     let bytes = signed_bytes(&signed.document);
-    let by_us = signed.signatures.iter().any(|signature| {
+    let is_trusted = signed.signatures.iter().any(|signature| {
         let signer = held.authorities.iter().find(|one| one.generation == signature.generation);
         signer.is_some_and(|signer| signer.has_signed(&bytes, &signature.signature))
     });
-    if !by_us {
+    if !is_trusted {
         return Err(TrustError::NotSigned.into());
     }
     let mut authorities = Vec::new();
     for root in &trust.roots {
         let unreadable = |error: String| AuthorityError::Trust(TrustError::Damaged(error));
-        let facts = Facts::of(&root.certificate).map_err(|error| unreadable(error.to_string()))?;
-        let fingerprint = facts.spki_sha256;
+        let parsed =
+            ParsedCertificate::of(&root.certificate).map_err(|error| unreadable(error.to_string()))?;
+        let fingerprint = parsed.spki_sha256;
         if registry.generation(root.generation).is_some_and(|ours| ours.fingerprint != fingerprint) {
             return Err(TrustError::OtherAuthority(root.generation).into());
         }
         let crl = root.crl.as_ref().map_or(&[][..], |crl| crl.as_ref());
         let revoked = revoked_in(crl).map_err(unreadable)?;
-        authorities.push(SeenAuthority {
+        authorities.push(RemoteAuthority {
             generation: root.generation,
             fingerprint,
             crl_number: root.crl_number,
@@ -162,14 +163,14 @@ pub(super) fn read(
         .map_err(|error| AuthorityError::Trust(TrustError::Damaged(error.to_string())))?;
     let published = PublishedList::of(signed, stamp.number, stamp.hash, list.signed_at);
     let nodes = trust.revoked_nodes.clone();
-    let keys = KeysOfList {
+    let keys = ListedKeys {
         live: trust.keys().iter().map(|key| (*key.id, key.clone())).collect(),
         revoked: trust.revoked_keys.clone(),
     };
-    Ok((Seen { published, authorities, nodes, keys }, trust))
+    Ok((RemoteList { published, authorities, nodes, keys }, trust))
 }
 
-/// The serial numbers in a revocation list, with the time of each.
+/// Returns the serial numbers in a CRL, with their revocation times.
 fn revoked_in(crl: &[u8]) -> Result<Vec<(String, u64)>, String> {
     let (_, crl) = CertificateRevocationList::from_der(crl).map_err(|error| error.to_string())?;
     let revoked = crl.iter_revoked_certificates();

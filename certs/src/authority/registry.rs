@@ -1,8 +1,8 @@
-//! What the authority knows and has decided.
+//! The CA's persistent state.
 //!
-//! Pure: takes `now` and gives back decisions; it knows no disk, no clock and no key. What it decides is signed and
-//! written by whoever asked (see [`Draft`](super::transaction::Draft)). It is one JSON file, so that a change is on
-//! the disk whole or not at all: that a token was used, and what for.
+//! The registry only decides: it takes the time as an argument, and uses no disk, clock or key. The caller signs and
+//! writes the result (see [`Draft`](super::transaction::Draft)). The state is one JSON file, so that a change, such as
+//! consuming a token and recording its certificate, is atomic.
 
 mod keys;
 mod merge;
@@ -20,76 +20,75 @@ use lineside_wire::{ApiKey, ClusterId, NodeId, RevokedApiKey, Role, SignedTrust,
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-pub(super) use keys::KeysOfList;
-pub(super) use merge::{Merged, Seen, SeenAuthority};
+pub(super) use keys::ListedKeys;
+pub(super) use merge::{Merged, RemoteAuthority, RemoteList};
 pub(super) use revocations::Revoked;
 pub(super) use tokens::{Certificate, NewToken, TokenRefusal, Used};
 
 use super::IssuedRow;
 use crate::encoding::{base64, hex};
 
-/// Tokens that can be open at one time: a whole cluster may join at once.
+/// The maximum number of open tokens, which lets a whole cluster join at once.
 pub(crate) const OPEN_TOKENS_MAX: usize = 256;
-/// Tokens that are remembered when they are used, revoked or expired. The oldest is forgotten first, and is then as
-/// unknown as any other.
+/// The maximum number of retained tokens that are used, revoked or expired. The oldest is evicted first, and then
+/// counts as unknown.
 const CLOSED_TOKENS_MAX: usize = 1024;
-/// Certificates that are remembered: forty for each of the largest cluster's members. Those that are over go first, of
-/// clients before others, then the oldest; revoking a node ends its id in any case.
+/// The maximum number of certificate records: forty per member of the largest cluster. Expired client certificates are
+/// evicted first, then other expired ones, then the oldest. Revoking a node id does not depend on these records.
 const ISSUED_MAX: usize = 10_000;
-/// Certificates of one node that are remembered after their end, the newest ones. It may come back with an older one
-/// than the last that was issued: an answer was lost, or its disk was full.
+/// How many of a node's newest certificates are retained after they expire. A node may return with an older one than
+/// the last issued, if a response was lost or its disk was full.
 const EXPIRED_EACH_MAX: usize = 4;
-/// What is over is remembered for so long, in seconds: for people who look, and for clocks that differ.
+/// How long expired entries are retained, in seconds, for operators to inspect and to allow for clock skew.
 const DAY: u64 = 24 * 3600;
-/// Age at which the trust list is signed anew though nothing changed, in seconds: well before the revocation lists in it
-/// go stale. Every certificate that is issued is an occasion.
+/// The age in seconds at which an unchanged trust list is re-signed, well before its CRLs go stale. The age is checked
+/// whenever a certificate is issued.
 const TRUST_AGE_MAX: u64 = 7 * DAY;
-/// The one layout there is.
+/// The version of the file format.
 const LAYOUT: u32 = 1;
 
-/// What the authority knows: members, tokens, keys, revocations. The head of this file says how it changes.
+/// The CA's records of certificates, tokens, API keys and revocations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Registry {
     layout: u32,
-    /// The cluster.
     pub(super) cluster: ClusterId,
-    /// Its name for people.
+    /// The cluster's display name.
     pub(super) name: String,
-    /// The authorities, oldest first: the last one signs, and the one before it, if any, is to go.
+    /// The CA generations, oldest first. The last one issues certificates, and any before it is being retired.
     pub(super) generations: Vec<Generation>,
-    /// The trust list that is in force.
+    /// The current trust list.
     pub(super) trust: PublishedList,
     revoked_nodes: BTreeMap<NodeId, u64>,
     revoked_serials: BTreeMap<String, RevokedSerial>,
     tokens: Vec<tokens::Entry>,
     issued: VecDeque<IssuedRow>,
-    /// In the order in which they were made. Not there before there were any.
+    /// The API keys, in order of creation. Omitted from the file while there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     keys: Vec<keys::Entry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    revoked_keys: Vec<keys::Gone>,
-    /// How long after its end a certificate can still be renewed, in seconds. A setting, and so not in the file.
+    revoked_keys: Vec<keys::RevokedEntry>,
+    /// How long after its expiry a certificate can be renewed, in seconds. This is a setting, so it is not stored.
     #[serde(skip)]
     renewable_for: u64,
 }
 
-/// One generation of the authority.
+/// A generation of the CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Generation {
     /// Counts from 1.
     pub(super) number: u32,
-    /// SHA-256 of its SPKI.
+    /// The SHA-256 of the CA's SPKI.
     #[serde(with = "hex")]
     pub(super) fingerprint: [u8; 32],
-    /// Number of its newest revocation list: that of the trust list for which it was made.
+    /// The number of the newest CRL, which equals that of the trust list it was signed for.
     pub(super) crl_number: u64,
-    /// Whether its key is here. It is not when another holder began this generation.
+    /// Whether this host has the private key. It lacks the key of a generation that another CA host created.
     pub(super) held: bool,
 }
 
-/// A trust list as it was signed. It is kept, because signing it once more would give other bytes under the same number.
+/// A signed trust list. It is stored because signing it again would produce different bytes under the same number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PublishedList {
@@ -114,11 +113,11 @@ struct Signature {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RevokedSerial {
-    /// Whose list it stands in. A serial number that is not known here stands in everybody's.
+    /// The generation whose CRL lists the serial number. `None` for an unknown certificate, which every CRL lists.
     generation: Option<u32>,
-    /// In seconds since 1970.
+    /// The time of revocation, in seconds since 1970.
     at: u64,
-    /// When the certificate ends by itself, at the latest.
+    /// An upper bound for the certificate's expiry time.
     ends: u64,
 }
 
@@ -128,14 +127,14 @@ pub(super) struct Plan {
     pub(super) number: u64,
     pub(super) signed_at: u64,
     pub(super) issuing: u32,
-    /// For each authority, oldest first: its generation and the serial numbers that it revokes, with the time.
+    /// Each generation, oldest first, with its revoked serial numbers and their revocation times.
     pub(super) authorities: Vec<(u32, Vec<(String, u64)>)>,
     pub(super) revoked_nodes: Vec<NodeId>,
     pub(super) keys: Vec<ApiKey>,
     pub(super) revoked_keys: Vec<RevokedApiKey>,
 }
 
-/// There are more revocations than a list has room for.
+/// The trust list has reached its limit of revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ListFull;
 
@@ -159,7 +158,7 @@ impl PublishedList {
 }
 
 impl Registry {
-    /// A new cluster with its first authority. Its trust list is still to be signed.
+    /// Creates the registry of a new cluster, with its first generation. The caller must still sign a trust list.
     pub(super) fn new(cluster: ClusterId, name: &str, fingerprint: [u8; 32]) -> Self {
         Self {
             layout: LAYOUT,
@@ -177,12 +176,13 @@ impl Registry {
         }
     }
 
-    /// The same registry, which remembers certificates and revocations for so long after their end.
+    /// Sets how long after their expiry certificates can be renewed, and so how long they and their revocations are
+    /// retained.
     pub(super) fn renewable_for(self, time: Duration) -> Self {
         Self { renewable_for: time.as_secs(), ..self }
     }
 
-    /// Reads what [`Registry::to_json`] wrote; the text says what is wrong.
+    /// Parses and validates the output of [`Registry::to_json`].
     pub(super) fn from_json(text: &str) -> Result<Self, String> {
         let registry: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if registry.layout != LAYOUT {
@@ -195,13 +195,12 @@ impl Registry {
         }
     }
 
-    /// As it stands on the disk.
     pub(super) fn to_json(&self) -> String {
         let text = serde_json::to_string(self).expect("a registry holds text, numbers and lists only");
         text + "\n"
     }
 
-    /// The authority that signs.
+    /// The generation that signs new certificates.
     pub(super) fn issuing(&self) -> &Generation {
         self.generations.last().expect("a registry has a generation: `from_json` has checked it")
     }
@@ -211,50 +210,49 @@ impl Registry {
         self.generations.iter().find(|generation| generation.number == number)
     }
 
-    /// Remembers a certificate that is about to be issued.
+    /// Records a certificate that is about to be issued.
     pub(super) fn record(&mut self, row: IssuedRow, now: SystemTime) {
         if self.issued.len() >= ISSUED_MAX {
-            self.forget_what_is_over(now);
+            self.prune_expired(now);
         }
         let now = seconds(now);
         while self.issued.len() >= ISSUED_MAX {
-            let is_over = |row: &IssuedRow| row.not_after.saturating_add(DAY) <= now;
-            let of_client = self.issued.iter().position(|row| is_over(row) && row.role == Role::Client);
-            let least_missed = of_client.or_else(|| self.issued.iter().position(is_over)).unwrap_or(0);
-            self.issued.remove(least_missed);
+            let is_expired = |row: &IssuedRow| row.not_after.saturating_add(DAY) <= now;
+            let of_client = self.issued.iter().position(|row| is_expired(row) && row.role == Role::Client);
+            let victim = of_client.or_else(|| self.issued.iter().position(is_expired)).unwrap_or(0);
+            self.issued.remove(victim);
         }
         self.issued.push_back(row);
     }
 
-    /// The certificates that are remembered, newest first.
+    /// The recorded certificates, newest first.
     pub(super) fn issued(&self) -> Vec<IssuedRow> {
         self.issued.iter().rev().cloned().collect()
     }
 
-    /// Forgets what has been over for a day and cannot be renewed any more. Revoked nodes stay revoked.
-    pub(super) fn forget_what_is_over(&mut self, now: SystemTime) {
+    /// Removes entries that expired at least a day ago and can no longer be renewed. Revoked nodes stay revoked.
+    pub(super) fn prune_expired(&mut self, now: SystemTime) {
         let now = seconds(now);
-        self.forget_issued(now);
-        let remembered_for = self.remembered_for();
-        // A node's own id stays revoked, and says all that is to be said of certificates that are over.
+        self.prune_issued(now);
+        let retention = self.retention();
+        // A node id stays revoked, which makes the serial numbers of its expired certificates redundant.
         let by_node = self.issued.iter().filter(|row| self.revoked_nodes.contains_key(&row.node));
         let by_node: BTreeSet<&str> = by_node.map(|row| row.serial.as_str()).collect();
         self.revoked_serials.retain(|serial, revoked| {
-            let time = if by_node.contains(serial.as_str()) { DAY } else { remembered_for };
+            let time = if by_node.contains(serial.as_str()) { DAY } else { retention };
             now < revoked.ends.saturating_add(time)
         });
-        self.forget_tokens(now);
-        self.forget_revoked_keys(now);
+        self.prune_tokens(now);
+        self.prune_revoked_keys(now);
     }
 
-    /// How long revocations are remembered after the end of what they took back, in seconds.
-    fn remembered_for(&self) -> u64 {
+    /// How long a revocation is retained after its certificate expires, in seconds.
+    fn retention(&self) -> u64 {
         self.renewable_for.max(DAY)
     }
 
-    /// Of certificates that are over, those stay that decide whether one is renewed: the newest of each node, and those
-    /// that were taken back.
-    fn forget_issued(&mut self, now: u64) {
+    /// Removes expired certificates, except those that renewal decisions need: each node's newest, and revoked ones.
+    fn prune_issued(&mut self, now: u64) {
         let renewable_for = self.renewable_for;
         let mut of_node: BTreeMap<NodeId, usize> = BTreeMap::new();
         let stays = |row: &IssuedRow| {
@@ -269,19 +267,18 @@ impl Registry {
         self.issued.retain(|_| stay.next().unwrap_or(true));
     }
 
-    /// Whether the trust list should be signed anew though nothing changed: it is old, or was signed by a clock that
-    /// was ahead.
+    /// Returns whether the trust list needs re-signing, because it is old or was signed while the clock was ahead.
     pub(super) fn is_trust_old(&self, now: SystemTime) -> bool {
         let signed_at = self.trust.signed_at;
         let now = seconds(now);
         signed_at.saturating_add(TRUST_AGE_MAX) <= now || now.saturating_add(DAY) < signed_at
     }
 
-    /// The next trust list, with a number above ours and above `seen`.
-    pub(super) fn plan(&self, seen: u64, now: SystemTime) -> Plan {
-        let keys = self.keys_of_list(seconds(now));
+    /// Plans the next trust list, with a number greater than both the current one and `above`.
+    pub(super) fn plan(&self, above: u64, now: SystemTime) -> Plan {
+        let keys = self.listed_keys(seconds(now));
         Plan {
-            number: self.trust.number.max(seen) + 1,
+            number: self.trust.number.max(above) + 1,
             signed_at: seconds(now),
             issuing: self.issuing().number,
             authorities: self
@@ -295,10 +292,10 @@ impl Registry {
         }
     }
 
-    /// Puts a list that was signed in force.
+    /// Makes a signed list the current one.
     ///
     /// # Panics
-    /// Its number is not above the present one: no number is ever used twice.
+    /// The list's number is not greater than the current one. Numbers are never reused.
     pub(super) fn publish(&mut self, published: PublishedList) {
         assert!(self.trust.number < published.number, "trust lists are numbered upwards");
         for generation in self.generations.iter_mut().filter(|generation| generation.held) {
@@ -308,7 +305,7 @@ impl Registry {
     }
 }
 
-/// A moment in whole seconds since 1970.
+/// Converts to whole seconds since 1970.
 pub(super) fn seconds(at: SystemTime) -> u64 {
     at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since: Duration| since.as_secs())
 }

@@ -27,7 +27,7 @@ impl Authority {
         let mut nodes = files.replaced()?;
         nodes.insert(replaced);
         let mut lines = vec![Line { node: Some(replaced), ..Line::new(Event::CaRestored) }];
-        // Whatever the clock says: one that is ahead would leave them open.
+        // Revoke regardless of expiry: a clock that is ahead would leave the tokens open.
         let tokens = registry.revoke_unused_tokens(now);
         lines.extend(tokens.iter().map(|id| Line {
             token: Some(id.to_string()),
@@ -49,7 +49,7 @@ impl Authority {
         Ok(Files::at(directory).existing_registry()?.trust.signed())
     }
 
-    /// Takes over the revocations of another backup's trust list, also while this CA is held.
+    /// Merges the revocations of another backup's trust list, even while this CA is held.
     ///
     /// # Errors
     /// As [`Authority::merge`].
@@ -103,7 +103,7 @@ impl Authority {
                 .push(Line { trust: Some(draft.registry.trust.number), ..Line::new(Event::CaResumed) });
             Ok(replaced)
         })?;
-        // After the commit: a crash in between only repeats it.
+        // End the hold after the commit, so that a crash in between only repeats the transaction.
         self.files.remove(&self.files.hold_path())?;
         self.files.sync()?;
         Ok(replaced)
@@ -112,7 +112,7 @@ impl Authority {
     /// Serves `certs.replace`: revokes the node whose key made this proof for the member `by`.
     ///
     /// # Errors
-    /// The proof is wrong, only its certificate is revoked, or the disk fails.
+    /// The proof is invalid, its certificate is revoked but its node is not, or disk I/O fails.
     pub fn replace(
         &self,
         by: NodeId,
@@ -120,8 +120,8 @@ impl Authority {
         now: SystemTime,
     ) -> Result<(), RenewRefusal> {
         self.transact(now, |draft| {
-            let old = draft.proven_holder(proof, &replacement(by)).ok_or(RenewRefusal::Unknown)?;
-            // Whoever stole a certificate that was revoked since has no say about its node.
+            let old = draft.authenticate_holder(proof, &replacement(by)).ok_or(RenewRefusal::Unknown)?;
+            // A revoked certificate may be stolen, so it cannot authorise the revocation of its node.
             if !draft.registry.is_node_revoked(old.node) && draft.registry.is_revoked(old.node, &old.serial) {
                 return Err(RenewRefusal::Revoked);
             }

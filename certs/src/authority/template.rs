@@ -1,5 +1,5 @@
-//! The contents of certificates. Every field is decided here, none by the holder: signing what a request asks for would
-//! issue an authority to whoever asks for one.
+//! Certificate templates. The CA sets every field, since honouring a request would let any requester obtain a CA
+//! certificate.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,21 +18,21 @@ use crate::{
     web_name,
 };
 
-/// The authority's own certificate outlives the machines; its key can be rotated before.
+/// The CA certificate outlives the machines. Its key can be rotated earlier.
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Certificates are valid from before they were made, because clocks differ: from a day, which covers a hardware clock
-/// that was set to any time zone, and from a tenth of the lifetime where that is shorter. More would have members of
-/// older releases, who reckon renewal from the begin, renew without pause. Members of this release take a certificate
-/// before its begin as well (see `tls::validity`).
+/// How far certificates are backdated to allow for clock skew. A day covers a hardware clock set to any time zone.
+///
+/// Backdating is capped at a tenth of the lifetime. More would make members of older releases, which schedule renewal
+/// from `notBefore`, renew continuously. This release ignores `notBefore` in handshakes (see `tls::validity`).
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
-/// An authority's own is valid from a year before: nobody reckons anything from its begin, and clients of HTTPS would
-/// reject all that it signs if it was made by a clock that was ahead.
+/// How far a CA certificate is backdated. Nothing is scheduled from its `notBefore`, and HTTPS clients would reject all
+/// that it signs if it was created while the clock was ahead.
 const AUTHORITY_BACKDATED: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// An authority's own certificate, as it signs it itself. The name is ASCII: the caller has checked it.
+/// The template of a self-signed CA certificate. The caller has checked that `name` is ASCII.
 ///
-/// One authority below it is allowed: the next generation, as [`cross`] names it while a rotation runs. Stock verifiers
-/// of other makes count.
+/// The path length constraint, which other TLS implementations enforce, allows one intermediate: the next generation's
+/// [`cross`] certificate during a rotation.
 pub(crate) fn authority(
     cluster: ClusterId,
     name: &str,
@@ -42,7 +42,8 @@ pub(crate) fn authority(
     signing(cluster, name, generation, 1, now, now + AUTHORITY_LIFETIME)
 }
 
-/// A generation's certificate as the generation before it signs it: for members that do not know the new one yet.
+/// The template of a cross-certificate, which the previous generation signs for members that do not trust the new one
+/// yet.
 pub(crate) fn cross(
     cluster: ClusterId,
     name: &str,
@@ -63,11 +64,12 @@ fn signing(
     now: SystemTime,
     ends: SystemTime,
 ) -> Result<CertificateParams, rcgen::Error> {
-    // The generation is in the name: after a rotation, two authorities of one name would fail each other's members.
+    // The name includes the generation: two CAs with the same name would break verification of each other's
+    // certificates.
     let mut params = base(&authority_name(name, generation), now, ends);
     params.not_before = (now - AUTHORITY_BACKDATED).into();
-    // The id makes namesakes distinct: a certificate of another cluster is then an unknown issuer's, not a bad
-    // signature's.
+    // The id distinguishes clusters with the same name, so that a foreign certificate fails with an unknown issuer
+    // rather than a bad signature.
     params.distinguished_name.push(DnType::OrganizationName, cluster.to_string());
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(authorities_below));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -77,15 +79,17 @@ fn signing(
     Ok(params)
 }
 
-/// What an authority may speak for: its members, and private names for HTTPS, so that clients can trust it for those
-/// without trusting it for anything public. webpki rejects URI name constraints; those of addresses make BoringSSL, and
-/// so gRPC's own clients, reject every certificate with an address, so that addresses are left to the authority's word.
+/// Returns a CA's name constraints: its members' domain, and the private domains for HTTPS. Clients can thus trust the
+/// CA without trusting it for public names.
+///
+/// webpki rejects URI name constraints. IP address constraints make BoringSSL, and so the official gRPC clients, reject
+/// every certificate with an address, so only the CA host restricts addresses.
 fn permitted(cluster: ClusterId) -> Vec<GeneralSubtree> {
     let domains = web_name::DOMAINS.iter().map(|domain| (*domain).to_owned());
     std::iter::once(cluster_domain(cluster)).chain(domains).map(GeneralSubtree::DnsName).collect()
 }
 
-/// A certificate for HTTPS: for serving under these names, and no member's, because it has no URI name.
+/// The template of an HTTPS server certificate for `names`. It has no URI name, so it does not identify a member.
 pub(crate) fn web(
     node: NodeId,
     names: &[WebName],
@@ -93,7 +97,7 @@ pub(crate) fn web(
     now: SystemTime,
     authority_ends: SystemTime,
 ) -> Result<CertificateParams, rcgen::Error> {
-    // A space is in no DNS name: verifiers that look for one here must not find it.
+    // The space keeps verifiers from treating the common name as a DNS name.
     let mut params = base(&format!("https {node}"), now, authority_ends.min(now + lifetime));
     let names = names.iter().map(|name| {
         Ok(match name {
@@ -106,7 +110,7 @@ pub(crate) fn web(
     Ok(end_entity(params))
 }
 
-/// A member's certificate; it ends with its authority's at the latest, which peers would not check.
+/// The template of a member's certificate. It expires no later than the CA's, whose expiry peers do not check.
 pub(crate) fn leaf(
     cluster: ClusterId,
     subject: &Subject,
@@ -128,8 +132,8 @@ pub(crate) fn leaf(
     Ok(end_entity(params))
 }
 
-/// What a holder of the authority's key shows to a joiner: an answering side of the cluster, and no member. It has no URI
-/// name, so it is good for nothing else.
+/// The template of the server certificate that a CA host presents to joiners. It has no URI name, so it does not
+/// identify a member and has no other use.
 pub(crate) fn join(
     cluster: ClusterId,
     node: NodeId,
@@ -155,7 +159,7 @@ fn base(common_name: &str, now: SystemTime, ends: SystemTime) -> CertificatePara
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    // 126 random bits behind 01: positive, and never shorter, so that it is the same text everywhere.
+    // The bits 01 and 126 random bits: positive and of fixed length, so that it is formatted the same everywhere.
     let mut serial: [u8; 16] = rand::rng().random();
     serial[0] = serial[0] & 0x3f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));

@@ -1,4 +1,4 @@
-//! What a full disk does.
+//! Tests of the CA with a full disk, a held lock, power cuts and damaged files.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const EXPORTER: [u8; 32] = [7; 32];
 
-fn ask(token: &Token) -> JoinParams {
+fn join_params(token: &Token) -> JoinParams {
     let csr = rcgen::CertificateParams::default().serialize_request(&keys::generate().unwrap()).unwrap();
     JoinParams {
         token: ByteArray::new(token.id().0),
@@ -34,7 +34,7 @@ fn on_a_full_disk_a_token_stays_open_and_no_certificate_is_told() {
     let version = authority.disk_version();
 
     authority.files.full.store(true, Ordering::SeqCst);
-    let refused = authority.join(&ask(&token), &EXPORTER, "192.0.2.7", now);
+    let refused = authority.join(&join_params(&token), &EXPORTER, "192.0.2.7", now);
     assert!(matches!(refused, Err(JoinRefusal::Authority(AuthorityError::File { .. }))));
     assert!(authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), now).is_err());
     assert!(authority.rotation_start(now).is_err());
@@ -42,12 +42,12 @@ fn on_a_full_disk_a_token_stays_open_and_no_certificate_is_told() {
     assert_eq!(authority.disk_version(), version);
     assert_eq!(authority.tokens(now).unwrap()[0].state, TokenState::Open);
     assert!(authority.issued().unwrap().is_empty());
-    let diary = std::fs::read_to_string(home.path().join("ca/audit.jsonl")).unwrap();
-    assert!(diary.contains("\"not_done\""), "{diary}");
+    let audit_log = std::fs::read_to_string(home.path().join("ca/audit.jsonl")).unwrap();
+    assert!(audit_log.contains("\"not_done\""), "{audit_log}");
 
     authority.files.full.store(false, Ordering::SeqCst);
     assert!(!Authority::is_locked(&home.path().join("ca")).unwrap());
-    authority.join(&ask(&token), &EXPORTER, "192.0.2.7", now).unwrap();
+    authority.join(&join_params(&token), &EXPORTER, "192.0.2.7", now).unwrap();
     assert_eq!(
         authority.rotation_start(now).unwrap().issuing,
         2,
@@ -89,12 +89,12 @@ fn a_registry_that_is_cut_off_anywhere_has_the_token_or_has_it_not() {
     for step in Step::ALL {
         let home = tempfile::tempdir().unwrap();
         let now = wall_clock();
-        let place = home.path().join("ca");
-        let authority = Authority::create(&place, "plant 2", now).unwrap();
+        let directory = home.path().join("ca");
+        let authority = Authority::create(&directory, "plant 2", now).unwrap();
         let order = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };
         authority.create_token(&order, now).unwrap();
         assert!(cut::during(0, step, || authority.create_token(&order, now)).is_none(), "{step:?}");
-        let again = Authority::load(&place).unwrap();
+        let again = Authority::load(&directory).unwrap();
         let expected = if step == Step::Renamed { 2 } else { 1 };
         assert_eq!(again.tokens(now).unwrap().len(), expected, "{step:?}");
         again.create_token(&order, now).unwrap();
@@ -104,8 +104,8 @@ fn a_registry_that_is_cut_off_anywhere_has_the_token_or_has_it_not() {
 
 #[test]
 fn a_cluster_whose_making_was_cut_off_is_there_or_says_what_to_do() {
-    let places = (0..4).flat_map(|writes| Step::ALL.map(|step| (writes, step)));
-    for (writes, step) in places {
+    let points = (0..4).flat_map(|writes| Step::ALL.map(|step| (writes, step)));
+    for (writes, step) in points {
         let data = tempfile::tempdir().unwrap();
         let make = || crate::Identity::ensure(data.path(), "press", Role::Node, true, wall_clock());
         if cut::during(writes, step, make).is_some() {
@@ -128,17 +128,17 @@ fn a_registry_that_is_missing_cut_short_or_garbage_is_named_and_never_replaced()
     for damage in [None, Some(""), Some("{\"cluster\":"), Some("who knows"), Some("{\"form\": 99}")] {
         let home = tempfile::tempdir().unwrap();
         let now = wall_clock();
-        let place = home.path().join("ca");
-        let authority = Authority::create(&place, "plant 2", now).unwrap();
+        let directory = home.path().join("ca");
+        let authority = Authority::create(&directory, "plant 2", now).unwrap();
         let path = authority.files.registry_path();
         match damage {
             None => std::fs::remove_file(&path).unwrap(),
             Some(text) => std::fs::write(&path, text).unwrap(),
         }
-        let error = Authority::load(&place).unwrap_err().to_string();
+        let error = Authority::load(&directory).unwrap_err().to_string();
         let name = path.file_name().unwrap().to_str().unwrap();
         assert!(error.contains(name), "{damage:?}: {error}");
-        assert!(Authority::create(&place, "plant 2", now).is_err(), "{damage:?}: another one was made");
+        assert!(Authority::create(&directory, "plant 2", now).is_err(), "{damage:?}: another one was made");
         assert_eq!(std::fs::read_to_string(&path).ok().as_deref(), damage);
     }
 }

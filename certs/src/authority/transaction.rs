@@ -1,4 +1,4 @@
-//! One change of the authority: the lock, what is on the disk now, the change, the diary, the disk.
+//! CA transactions: lock, read the registry, apply the change, append to the audit log, write the registry.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -18,24 +18,24 @@ use super::{
 };
 use crate::{
     audit::{Event, Line},
-    x509::Facts,
+    x509::ParsedCertificate,
 };
 
-/// A change that is being made. Nothing of it is on the disk yet.
+/// An uncommitted transaction.
 pub(super) struct Draft<'a> {
     pub(super) authority: &'a Authority,
     pub(super) registry: Registry,
     pub(super) held: Arc<AuthorityKeys>,
     pub(super) now: SystemTime,
-    /// What the diary will say; also when the change is refused.
+    /// The pending audit lines, which are written even if the change is rejected.
     pub(super) lines: Vec<Line>,
-    /// Whether the registry is to be written.
+    /// Whether the commit must write the registry.
     pub(super) changed: bool,
     /// See [`Authority::is_held`].
     pub(super) is_held: bool,
 }
 
-/// A certificate that is part of a change.
+/// A certificate that was issued in a transaction.
 pub(super) struct NewCertificate {
     /// The leaf, and during a rotation the cross certificate.
     pub(super) chain: Vec<CertificateDer<'static>>,
@@ -43,7 +43,7 @@ pub(super) struct NewCertificate {
 }
 
 impl Authority {
-    /// Makes a change. When `work` refuses it, what it noted is in the diary all the same.
+    /// Runs `work` as a transaction. If it fails, its audit lines are still written.
     pub(super) fn transact<T, E: From<AuthorityError>>(
         &self,
         now: SystemTime,
@@ -60,9 +60,9 @@ impl Authority {
                 Ok(value)
             }
             Err(refusal) => {
-                // The refusal stands whether or not it can be noted. Nobody waits for the disk: a stranger could keep it
-                // busy, and would learn from the time what he was refused for.
-                if let Err(error) = self.files.note(&draft.lines, now) {
+                // The rejection stands even if it cannot be audited. The log is not synced: an unauthenticated peer
+                // could keep the disk busy, and infer the reason for the rejection from the timing.
+                if let Err(error) = self.files.audit_unsynced(&draft.lines, now) {
                     tracing::error!(%error, "the audit log cannot be written");
                 }
                 Err(refusal)
@@ -70,26 +70,26 @@ impl Authority {
         }
     }
 
-    /// What is on the disk now, with the keys that belong to it.
+    /// Reads the registry from disk, and loads its keys.
     pub(super) fn read(&self) -> Result<(Registry, Arc<AuthorityKeys>), AuthorityError> {
         let registry = self.registry()?;
-        match self.held_for(&registry) {
-            // The end of a rotation removes a key after the registry no longer names it: this one did.
+        match self.keys_for(&registry) {
+            // A rotation finished after the registry was read, and deleted a key. Read the registry again.
             Err(AuthorityError::Incomplete(_)) => {
                 let registry = self.registry()?;
-                let held = self.held_for(&registry)?;
+                let held = self.keys_for(&registry)?;
                 Ok((registry, held))
             }
             held => Ok((registry, held?)),
         }
     }
 
-    /// What is on the disk now, for whoever only reads. It needs no key: one that cannot be had (another process has changed
-    /// the passphrase) is told in the log, and by the next change.
-    pub(super) fn look(&self) -> Result<Registry, AuthorityError> {
+    /// Reads the registry for a query, which needs no key. A key that cannot be loaded, because another process changed
+    /// the passphrase for example, is logged here and fails the next transaction.
+    pub(super) fn snapshot(&self) -> Result<Registry, AuthorityError> {
         let registry = self.registry()?;
-        let held = self.held_for(&registry);
-        // A member looks twice a second, and would fill its log.
+        let held = self.keys_for(&registry);
+        // Log only once, since a member polls twice a second.
         let was_reported = self.is_key_reported.swap(held.is_err(), Ordering::Relaxed);
         if let Err(error) = held
             && !was_reported
@@ -99,19 +99,19 @@ impl Authority {
         Ok(registry)
     }
 
-    /// The registry as it is on the disk, going by the settings.
+    /// Reads the registry, and applies the configured renewal period.
     fn registry(&self) -> Result<Registry, AuthorityError> {
         Ok(self.files.registry()?.renewable_for(self.lifetimes.renew_expired_within))
     }
 
-    fn held_for(&self, registry: &Registry) -> Result<Arc<AuthorityKeys>, AuthorityError> {
-        let present = self.held.load_full();
-        if present.fits(registry) {
-            return Ok(present);
+    fn keys_for(&self, registry: &Registry) -> Result<Arc<AuthorityKeys>, AuthorityError> {
+        let current = self.held.load_full();
+        if current.matches(registry) {
+            return Ok(current);
         }
         let passphrase = self.passphrase();
         let passphrase = passphrase.as_ref().map(|passphrase| passphrase.as_str());
-        let held = Arc::new(AuthorityKeys::load(&self.files, registry, passphrase, Some(&present))?);
+        let held = Arc::new(AuthorityKeys::load(&self.files, registry, passphrase, Some(&current))?);
         self.held.store(Arc::clone(&held));
         Ok(held)
     }
@@ -123,14 +123,14 @@ impl Draft<'_> {
         if !self.changed {
             return files.audit(&self.lines, self.now);
         }
-        self.registry.forget_what_is_over(self.now);
-        // The diary first: whatever the registry will ever hold is in it.
+        self.registry.prune_expired(self.now);
+        // Write the audit log first, so that it covers every change in the registry.
         files.audit(&self.lines, self.now)?;
-        files.write_registry(&self.registry).inspect_err(|error| self.note_not_done(error))
+        files.write_registry(&self.registry).inspect_err(|error| self.audit_failure(error))
     }
 
-    /// Takes back what the diary says already.
-    pub(super) fn note_not_done(&self, error: &AuthorityError) {
+    /// Records that the change in the preceding audit lines did not take effect.
+    pub(super) fn audit_failure(&self, error: &AuthorityError) {
         let line = Line { reason: Some(error.to_string()), ..Line::new(Event::NotDone) };
         if let Err(error) = self.authority.files.audit(&[line], self.now) {
             tracing::error!(%error, "the audit log cannot be written");
@@ -140,13 +140,13 @@ impl Draft<'_> {
     /// Signs the next trust list. Returns its number.
     pub(super) fn publish(&mut self) -> Result<u64, AuthorityError> {
         self.check_not_held()?;
-        self.registry.forget_what_is_over(self.now);
+        self.registry.prune_expired(self.now);
         publish::publish(&mut self.registry, &self.held, 0, None, self.now)?;
         self.changed = true;
         Ok(self.registry.trust.number)
     }
 
-    /// Checks that the key is here that signs for the cluster.
+    /// Checks that this host has the issuing CA's key.
     pub(super) fn check_current(&self) -> Result<(), AuthorityError> {
         match self.held.issuing().issuer {
             Some(_) => Ok(()),
@@ -154,7 +154,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Makes a certificate for a key. Every field is decided here, none by the holder.
+    /// Issues and records a certificate for `key`. The CA sets every field.
     pub(super) fn certify(
         &mut self,
         key: &impl PublicKeyData,
@@ -163,7 +163,7 @@ impl Draft<'_> {
         check_name(&subject.name)?;
         self.check_current()?;
         if subject.role == Role::Admin {
-            // Its push would be ordered without the revisions since the backup.
+            // The admin's settings push would be ordered without the revisions since the backup.
             self.check_not_held()?;
         }
         if self.registry.is_node_revoked(subject.node) {
@@ -180,15 +180,15 @@ impl Draft<'_> {
         let lifetime = self.authority.lifetimes.of(subject.role);
         let params = template::leaf(self.registry.cluster, subject, lifetime, self.now, signer.not_after)?;
         let leaf = CertificateDer::from(params.signed_by(key, issuer)?);
-        let facts = Facts::of(&leaf).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        let parsed = ParsedCertificate::of(&leaf).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
         let row = IssuedRow {
-            serial: facts.serial,
+            serial: parsed.serial,
             node: subject.node,
             role: subject.role,
             name: subject.name.clone(),
             generation: signer.generation,
             issued: seconds(self.now),
-            not_after: facts.not_after,
+            not_after: parsed.not_after,
             revoked: None,
         };
         self.registry.record(row.clone(), self.now);
@@ -202,7 +202,7 @@ impl Draft<'_> {
 }
 
 impl NewCertificate {
-    /// The line that tells of it.
+    /// Builds the audit line for this certificate.
     pub(super) fn line(&self, event: Event) -> Line {
         Line {
             node: Some(self.row.node),

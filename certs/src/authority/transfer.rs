@@ -27,19 +27,19 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// It is damaged, or the CA that signs for the cluster has not signed it.
+    /// The transfer is damaged, or is not signed by the issuing CA.
     #[error(
         "the cluster's current CA has not signed the transfer: after a rotation, wait until `lineside status` \
          reports no old trust list, and send it from the host that rotated"
     )]
     NotSigned,
-    /// It is for another member.
+    /// The transfer is for another member.
     #[error("the transfer is for the node {0}")]
     OtherNode(NodeId),
     /// The receiver has the CA of another cluster.
     #[error("its directory ca/ holds the CA of another cluster: move that away")]
     OtherCluster,
-    /// It would replace an encrypted key by an unencrypted one.
+    /// The transfer would replace an encrypted key with an unencrypted one.
     #[error(
         "its CA key is encrypted, and this one is not: set a passphrase first (`lineside certs passphrase`)"
     )]
@@ -49,7 +49,7 @@ pub enum TransferError {
     Authority(#[from] AuthorityError),
 }
 
-/// The signed part of a transfer: files as they are on disk. Not `Debug`: the keys are secret.
+/// The signed payload of a transfer: the files as they are on disk. Not `Debug`, because the keys are secret.
 #[derive(Serialize, Deserialize)]
 struct Document {
     to: NodeId,
@@ -60,10 +60,11 @@ struct Document {
 }
 
 impl Authority {
-    /// Packs the CA for one member, and audits that. Encrypted keys stay encrypted. The result is as secret as the key.
+    /// Exports the CA for one member, and audits that. Encrypted keys stay encrypted. The result is as secret as the
+    /// key.
     ///
     /// # Errors
-    /// The member is revoked, the current key is not here, or the disk fails.
+    /// The member is revoked, this host lacks the issuing CA's key, or disk I/O fails.
     pub fn export(&self, to: NodeId, name: &str, now: SystemTime) -> Result<Vec<u8>, AuthorityError> {
         self.transact(now, |draft| {
             draft.check_not_held()?;
@@ -101,14 +102,14 @@ impl Authority {
         })
     }
 
-    /// Stores in `directory` what [`Authority::export`] packed for the member `own`, and audits that `from` sent it.
+    /// Stores the output of [`Authority::export`] for the member `own` in `directory`, and audits that `from` sent it.
     /// Needs no passphrase.
     ///
-    /// A CA that is there keeps its tokens, certificates, API keys and revocations. Returns whether the sender's trust
-    /// list lacks any of them, which calls for [`Authority::publish`].
+    /// An existing CA keeps its tokens, certificates, API keys and revocations. Returns whether the sender's trust list
+    /// lacks any of them, in which case the caller must call [`Authority::publish`].
     ///
     /// # Errors
-    /// See [`TransferError`]. After a failure of the disk, another transfer completes this one.
+    /// See [`TransferError`]. After an I/O error, repeating the transfer completes it.
     pub fn import(
         directory: &Path,
         transfer: &[u8],
@@ -124,18 +125,18 @@ impl Authority {
         let _lock = files.lock()?;
         let mut before = BTreeSet::new();
         let is_unpublished = match files.registry() {
-            Ok(present) if present.cluster != registry.cluster => return Err(TransferError::OtherCluster),
-            // Its member has yet to learn of a rotation here, whose key the transfer would delete.
-            Ok(present) if registry.issuing().number < present.issuing().number => {
+            Ok(existing) if existing.cluster != registry.cluster => return Err(TransferError::OtherCluster),
+            // The local CA has a rotation that `trust` does not reflect yet, and the transfer would delete its key.
+            Ok(existing) if registry.issuing().number < existing.issuing().number => {
                 return Err(TransferError::NotSigned);
             }
-            Ok(present) => {
+            Ok(existing) => {
                 let is_plain = !document.keys.values().all(|key| is_sealed(key));
                 if is_plain && Self::is_locked(directory).unwrap_or(false) {
                     return Err(TransferError::Unencrypted);
                 }
-                before.extend(present.generations.iter().map(|generation| generation.number));
-                registry.absorb(present, now).map_err(AuthorityError::from)?
+                before.extend(existing.generations.iter().map(|generation| generation.number));
+                registry.absorb(existing, now).map_err(AuthorityError::from)?
             }
             Err(AuthorityError::Incomplete(_)) => false,
             Err(error) => return Err(error.into()),
@@ -157,17 +158,17 @@ impl Authority {
         if let Some(cross) = &document.cross {
             files.write_public(&files.cross_path(issuing), cross)?;
         }
-        // Last: until the registry names them, the new files are not used.
+        // Write the registry last: the new files are unused until it refers to them.
         files.write_registry(&registry)?;
         let after: BTreeSet<u32> = document.certificates.into_keys().collect();
-        files.remove_gone(&before, &after)?;
+        files.remove_retired(&before, &after)?;
         Ok(is_unpublished)
     }
 
     /// Signs the next trust list.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Disk I/O fails.
     pub fn publish(&self, now: SystemTime) -> Result<(), AuthorityError> {
         self.transact(now, |draft| draft.publish().map(drop))
     }
@@ -179,7 +180,7 @@ fn verify(transfer: &[u8], own: NodeId, trust: &Trust) -> Result<(Document, Regi
     if !trust.has_issuer_signed(&signed_bytes(&document), &signature) {
         return Err(TransferError::NotSigned);
     }
-    // What the CA has signed is whole, so only a later release's transfer is unreadable.
+    // The signature rules out corruption, so only a newer release's transfer fails to parse.
     let newer = || AuthorityError::Newer("the transfer".into());
     let document: Document = serde_json::from_slice(&document).map_err(|_| newer())?;
     if document.to != own {

@@ -1,4 +1,4 @@
-//! Certificates for HTTPS. They make nobody a member: they have no URI name, and are for serving only.
+//! Issues HTTPS certificates. They are for servers only and have no URI name, so they grant no membership.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +12,7 @@ use serde_bytes::ByteBuf;
 
 use super::{
     Authority, AuthorityError, RenewRefusal,
-    enrol::{RENEWALS_MAX, RENEWALS_PART, enrolled},
+    enrol::{RENEWAL_WINDOW_DIVISOR, RENEWALS_MAX, enrolled},
     refusals::Kind,
     registry::seconds,
     template,
@@ -22,50 +22,50 @@ use crate::{
     PeerIdentity, WebName,
     audit::{Event, Line},
     csr,
-    x509::{Facts, permits},
+    x509::{ParsedCertificate, permits},
 };
 
-/// Longest life of a certificate for HTTPS: clients do not ask whether it was revoked. Members' certificates that are set
-/// to be shorter make these as short.
+/// The maximum lifetime of an HTTPS certificate, since clients do not check for revocation. A shorter member lifetime
+/// applies to these certificates too.
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Certificates that are remembered, to refuse those who ask without end: all that the largest cluster's members can have
-/// within the window.
+/// The maximum number of requests tracked for rate limiting: the quota of every member of the largest cluster.
 const RECENT_MAX: usize = 256 * RENEWALS_MAX;
 
-/// Names of which it is remembered who has a certificate: all that the largest cluster's members can have in one each.
+/// The maximum number of names whose holder is tracked: one full certificate per member of the largest cluster.
 const NAMES_MAX: usize = 256 * WEB_NAMES_MAX;
 
-/// What is remembered of certificates for HTTPS. Forgotten at a restart, which is no harm: it bounds how fast the diary
-/// grows, and tells people what they should look at.
+/// Recently issued HTTPS certificates. Losing them in a restart is harmless, since they only serve to limit the growth
+/// of the audit log and to warn of duplicate names.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    /// Whom they were issued of late, oldest first.
-    asked: VecDeque<(u64, NodeId)>,
-    /// Whose the newest with a name is, and until when.
+    /// The time and node of each recent request, oldest first.
+    requests: VecDeque<(u64, NodeId)>,
+    /// The holder and expiry time of each name's newest certificate.
     holders: BTreeMap<WebName, (NodeId, u64)>,
 }
 
 impl Recent {
-    /// Whether one more is too many; counts it when it is not.
-    fn is_too_often(&mut self, node: NodeId, window: Duration, now: SystemTime) -> bool {
+    /// Returns whether a request exceeds the rate limit, and counts it if not.
+    fn is_rate_limited(&mut self, node: NodeId, window: Duration, now: SystemTime) -> bool {
         let now = seconds(now);
         let begin = now.saturating_sub(window.as_secs());
-        self.asked.retain(|(at, _)| (begin..=now).contains(at));
-        let own = self.asked.iter().filter(|(_, whose)| *whose == node).count();
-        if own >= RENEWALS_MAX || self.asked.len() >= RECENT_MAX {
+        self.requests.retain(|(at, _)| (begin..=now).contains(at));
+        let own = self.requests.iter().filter(|(_, requester)| *requester == node).count();
+        if own >= RENEWALS_MAX || self.requests.len() >= RECENT_MAX {
             return true;
         }
-        self.asked.push_back((now, node));
+        self.requests.push_back((now, node));
         false
     }
 
-    /// Remembers whose the names are now. Gives those that another node has a certificate for, which is still good, with
-    /// that node: nobody can tell from here whose they are, so a person has to. Each machine is `localhost` for itself.
-    fn given(&mut self, names: &[WebName], node: NodeId, ends: u64, now: u64) -> Vec<(WebName, NodeId)> {
+    /// Records `node` as the holder of `names`. Returns those for which another node has an unexpired certificate, with
+    /// that node. Only an operator can determine the rightful owner. Loopback names are exempt, since every machine has
+    /// them.
+    fn assign(&mut self, names: &[WebName], node: NodeId, ends: u64, now: u64) -> Vec<(WebName, NodeId)> {
         self.holders.retain(|_, (_, ends)| now < *ends);
         let mut shared = Vec::new();
-        for name in names.iter().filter(|name| !name.is_own_machine()) {
+        for name in names.iter().filter(|name| !name.is_loopback()) {
             match self.holders.get(name) {
                 Some((holder, _)) if *holder != node => shared.push((name.clone(), *holder)),
                 None if self.holders.len() >= NAMES_MAX => continue,
@@ -78,8 +78,8 @@ impl Recent {
 }
 
 impl Authority {
-    /// Answers `certs.web` for the holder of a connection's certificate: a certificate for HTTPS under these names. Names
-    /// that an authority of the cluster is not allowed to speak for by its own certificate are left out.
+    /// Serves `certs.web`: issues an HTTPS certificate to an authenticated peer. Names that violate the name
+    /// constraints of any trusted CA are omitted.
     ///
     /// # Errors
     /// See [`RenewRefusal`].
@@ -95,7 +95,7 @@ impl Authority {
 
 impl Draft<'_> {
     fn web(&mut self, peer: &PeerIdentity, params: &WebParams) -> Result<Enrolled, RenewRefusal> {
-        let about = |event| Line { node: Some(peer.node), role: Some(peer.role), ..Line::new(event) };
+        let audit_line = |event| Line { node: Some(peer.node), role: Some(peer.role), ..Line::new(event) };
         match self.web_certificate(peer, params) {
             Ok((chain, line)) => {
                 self.lines.push(line);
@@ -104,7 +104,7 @@ impl Draft<'_> {
             }
             Err(refusal) => {
                 let reason = Some(refusal.to_string());
-                self.refused(Kind::Member, Line { reason, ..about(Event::WebCertificateRefused) });
+                self.audit_refusal(Kind::Member, Line { reason, ..audit_line(Event::WebCertificateRefused) });
                 Err(refusal)
             }
         }
@@ -125,10 +125,10 @@ impl Draft<'_> {
             return Err(RenewRefusal::InDoubt);
         }
         let csr = csr::read(&params.csr).map_err(|error| RenewRefusal::Request(error.to_string()))?;
-        let (names, left_out) = self.web_names_of(params)?;
-        let within = self.authority.lifetimes.member / RENEWALS_PART;
+        let (names, omitted) = self.web_names_of(params)?;
+        let within = self.authority.lifetimes.member / RENEWAL_WINDOW_DIVISOR;
         let mut recent = self.authority.web.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.is_too_often(peer.node, within, self.now) {
+        if recent.is_rate_limited(peer.node, within, self.now) {
             return Err(RenewRefusal::TooOften { within });
         }
         drop(recent);
@@ -143,27 +143,27 @@ impl Draft<'_> {
             .map_err(AuthorityError::from)?;
         let leaf = params.signed_by(&csr.key, issuer).map_err(AuthorityError::from)?;
         let leaf = CertificateDer::from(leaf);
-        let facts =
-            Facts::of(&leaf).map_err(|_| AuthorityError::from(rcgen::Error::CouldNotParseCertificate))?;
+        let parsed = ParsedCertificate::of(&leaf)
+            .map_err(|_| AuthorityError::from(rcgen::Error::CouldNotParseCertificate))?;
         let mut recent = self.authority.web.lock().unwrap_or_else(PoisonError::into_inner);
-        let shared = recent.given(&names, peer.node, facts.not_after, seconds(self.now));
+        let shared = recent.assign(&names, peer.node, parsed.not_after, seconds(self.now));
         drop(recent);
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         let line = Line {
             node: Some(peer.node),
             role: Some(peer.role),
             name: Some(names.join(" ")),
-            serial: Some(facts.serial),
+            serial: Some(parsed.serial),
             generation: Some(signer.generation),
-            ends: Some(facts.not_after),
-            reason: told(peer.node, &shared),
-            ignored: left_out.iter().map(ToString::to_string).collect(),
+            ends: Some(parsed.not_after),
+            reason: warn_shared_names(peer.node, &shared),
+            ignored: omitted.iter().map(ToString::to_string).collect(),
             ..Line::new(Event::WebCertificateIssued)
         };
         Ok((std::iter::once(leaf).chain(self.held.cross.clone()).collect(), line))
     }
 
-    /// The names that the certificate gets, and those that it does not.
+    /// Splits the requested names into granted and omitted ones.
     fn web_names_of(&self, params: &WebParams) -> Result<(Vec<WebName>, Vec<WebName>), RenewRefusal> {
         if params.names.is_empty() || params.names.len() > WEB_NAMES_MAX {
             let text = format!("it has {} names; use 1 to {WEB_NAMES_MAX}", params.names.len());
@@ -172,10 +172,11 @@ impl Draft<'_> {
         let names = params.names.iter().map(|name| name.parse::<WebName>());
         let names = names.collect::<Result<Vec<_>, _>>();
         let names = names.map_err(|error| RenewRefusal::Request(error.to_string()))?;
-        // Clients refuse the whole certificate for one name that an authority on their way to it may not speak for. Those of
-        // before there was HTTPS may speak for no DNS name but members'.
-        let may = |name: &WebName| self.held.authorities.iter().all(|one| permits(&one.certificate, name));
-        let (names, left_out): (Vec<_>, Vec<_>) = names.into_iter().partition(may);
+        // Clients reject the whole certificate if one name violates the constraints of any CA in the chain. CAs that
+        // predate HTTPS support permit only the members' DNS names.
+        let is_permitted =
+            |name: &WebName| self.held.authorities.iter().all(|one| permits(&one.certificate, name));
+        let (names, omitted): (Vec<_>, Vec<_>) = names.into_iter().partition(is_permitted);
         if names.is_empty() {
             Err(RenewRefusal::Request(
                 "the CA certificate allows none of its names, because it predates HTTPS support: rotate it \
@@ -183,13 +184,13 @@ impl Draft<'_> {
                     .to_owned(),
             ))
         } else {
-            Ok((names, left_out))
+            Ok((names, omitted))
         }
     }
 }
 
-/// Tells that a name is in the certificates of two nodes, if one is.
-fn told(node: NodeId, shared: &[(WebName, NodeId)]) -> Option<String> {
+/// Logs a warning for each name that two nodes share, and returns a summary for the audit log, if there are any.
+fn warn_shared_names(node: NodeId, shared: &[(WebName, NodeId)]) -> Option<String> {
     for (name, holder) in shared {
         tracing::warn!(
             %name, %node, %holder,
@@ -211,16 +212,16 @@ mod tests {
         let mut recent = Recent::default();
         let [press, weld] = [1, 2].map(|n| NodeId::from_bytes([n; 16]));
         let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<WebName>>();
-        let given = names(&["press.local", "10.0.0.7", "localhost", "127.0.0.1", "::1"]);
-        assert!(recent.given(&given, press, 1_000, 10).is_empty());
-        assert!(recent.given(&given, press, 1_500, 500).is_empty(), "renewed");
-        let both = recent.given(&names(&["weld.local", "10.0.0.7", "localhost", "::1"]), weld, 2_000, 1_499);
+        let requested = names(&["press.local", "10.0.0.7", "localhost", "127.0.0.1", "::1"]);
+        assert!(recent.assign(&requested, press, 1_000, 10).is_empty());
+        assert!(recent.assign(&requested, press, 1_500, 500).is_empty(), "renewed");
+        let both = recent.assign(&names(&["weld.local", "10.0.0.7", "localhost", "::1"]), weld, 2_000, 1_499);
         assert_eq!(both, [(names(&["10.0.0.7"]).remove(0), press)]);
-        assert!(told(weld, &both).unwrap().contains("10.0.0.7 is in a certificate of 0101"));
-        assert!(recent.given(&names(&["press.local"]), weld, 3_000, 1_500).is_empty(), "it was over");
-        assert_eq!(told(weld, &[]), None);
+        assert!(warn_shared_names(weld, &both).unwrap().contains("10.0.0.7 is in a certificate of 0101"));
+        assert!(recent.assign(&names(&["press.local"]), weld, 3_000, 1_500).is_empty(), "it was over");
+        assert_eq!(warn_shared_names(weld, &[]), None);
         for n in 0..=NAMES_MAX {
-            recent.given(&names(&[&format!("m{n}.local")]), press, 9_000, 1_500);
+            recent.assign(&names(&[&format!("m{n}.local")]), press, 9_000, 1_500);
         }
         assert_eq!(recent.holders.len(), NAMES_MAX);
     }
@@ -232,10 +233,10 @@ mod tests {
         let [press, weld] = [1, 2].map(|n| NodeId::from_bytes([n; 16]));
         let at = since_1970(10_000);
         for _ in 0..RENEWALS_MAX {
-            assert!(!recent.is_too_often(press, window, at));
+            assert!(!recent.is_rate_limited(press, window, at));
         }
-        assert!(recent.is_too_often(press, window, at));
-        assert!(!recent.is_too_often(weld, window, at));
-        assert!(!recent.is_too_often(press, window, at + window + Duration::from_secs(1)));
+        assert!(recent.is_rate_limited(press, window, at));
+        assert!(!recent.is_rate_limited(weld, window, at));
+        assert!(!recent.is_rate_limited(press, window, at + window + Duration::from_secs(1)));
     }
 }

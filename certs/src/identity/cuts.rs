@@ -1,4 +1,4 @@
-//! A power cut in the middle of each write of an identity, and files as other causes leave them.
+//! Tests of a power cut during each write of an identity, and of missing or damaged files.
 
 use std::fs;
 
@@ -10,13 +10,13 @@ use crate::{
     disk::cut::{self, Step},
 };
 
-/// More than any of the sequences has.
+/// More writes than any operation under test performs.
 const WRITES_MAX: usize = 12;
 
-/// Every step of every write; `work` tells whether it was cut.
-fn everywhere(mut work: impl FnMut(usize, Step) -> bool) -> usize {
-    let places = (0..WRITES_MAX).flat_map(|writes| Step::ALL.map(|step| (writes, step)));
-    places.filter(|(writes, step)| work(*writes, *step)).count()
+/// Runs `work` for every step of every write, and counts the runs that report an interruption.
+fn count_cuts(mut work: impl FnMut(usize, Step) -> bool) -> usize {
+    let points = (0..WRITES_MAX).flat_map(|writes| Step::ALL.map(|step| (writes, step)));
+    points.filter(|(writes, step)| work(*writes, *step)).count()
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn an_identity_that_is_stored_for_the_first_time_is_whole_or_not_there() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
     let issued = authority.issue(&Subject::new(Role::Node, "press"), wall_clock()).unwrap();
-    let cuts = everywhere(|writes, step| {
+    let cuts = count_cuts(|writes, step| {
         let data = tempfile::tempdir().unwrap();
         let directory = data.path().join(IDENTITY_DIRECTORY);
         let stored = cut::during(writes, step, || Identity::store(&directory, &issued));
@@ -44,7 +44,7 @@ fn an_identity_that_is_stored_for_the_first_time_is_whole_or_not_there() {
 
 #[test]
 fn a_renewal_that_is_cut_off_anywhere_leaves_the_old_identity_or_the_new_one() {
-    let cuts = everywhere(|writes, step| {
+    let cuts = count_cuts(|writes, step| {
         let machine = Machine::new();
         let before = machine.load();
         machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
@@ -58,7 +58,7 @@ fn a_renewal_that_is_cut_off_anywhere_leaves_the_old_identity_or_the_new_one() {
         assert!([&before, &after].into_iter().any(|one| one.holder().serial == *serial), "{writes} {step:?}");
         assert_eq!(found.derive_secret("reset"), before.derive_secret("reset"), "{writes} {step:?}");
         assert!(!machine.names().contains(&NEXT_KEY.to_owned()), "{writes} {step:?}");
-        // And whatever was found can be renewed.
+        // Either identity can be renewed.
         Identity::store_renewed(&directory, &machine.renewed()).unwrap();
         machine.load();
         cut.is_none()
@@ -68,7 +68,7 @@ fn a_renewal_that_is_cut_off_anywhere_leaves_the_old_identity_or_the_new_one() {
 
 #[test]
 fn a_trust_list_that_is_cut_off_anywhere_is_the_old_one_or_the_new_one() {
-    let cuts = everywhere(|writes, step| {
+    let cuts = count_cuts(|writes, step| {
         let machine = Machine::new();
         let before = machine.load().trust().stamp();
         machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
@@ -84,7 +84,7 @@ fn a_trust_list_that_is_cut_off_anywhere_is_the_old_one_or_the_new_one() {
     assert!(8 < cuts, "only {cuts}");
 }
 
-/// What docs/reference/data-directory.md says of each file, row by row.
+/// Checks the row of each file in `docs/reference/data-directory.md`.
 #[test]
 fn a_file_that_is_missing_cut_short_or_garbage_is_named_and_never_replaced() {
     for name in [KEY, CERTIFICATE, AUTHORITY] {
@@ -121,10 +121,10 @@ fn a_trust_list_that_is_missing_is_fetched_anew_and_a_damaged_one_is_named() {
             continue;
         };
         fs::write(&path, bytes).unwrap();
-        // To go on without it would be to trust again whom it had revoked.
+        // Continuing without the list would readmit revoked peers.
         let error = Identity::load(&machine.directory()).unwrap_err().to_string();
         assert!(error.contains(TRUST) && error.contains("remove it"), "{error}");
-        // One that comes while the member runs mends it.
+        // A list that arrives while the member runs repairs the file.
         let newer = Trust::own(&machine.authority.trust().unwrap()).unwrap();
         Identity::store_trust(&machine.directory(), &newer).unwrap();
         assert_eq!(machine.load().trust().stamp(), newer.stamp(), "{damaged:?}");

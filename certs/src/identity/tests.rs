@@ -1,4 +1,4 @@
-//! A power cut at any step of a renewal, played through.
+//! Tests of storing a renewal, with a power cut at each step.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -31,16 +31,16 @@ impl Machine {
 
     pub(super) fn renewed(&self) -> Issued {
         let request = CertificateRequest::new();
-        let present = self.load();
+        let current = self.load();
         let params = RenewParams { csr: request.csr().to_vec().into() };
-        let answer = self.authority.renew(present.holder(), &params, wall_clock()).unwrap();
-        request.renew(&present, &answer).unwrap()
+        let answer = self.authority.renew(current.holder(), &params, wall_clock()).unwrap();
+        request.renew(&current, &answer).unwrap()
     }
 
     fn steps(&self, issued: &Issued) -> Vec<files::Step> {
         let directory = self.directory();
         let renewed = Identity::of(issued).unwrap();
-        let (_, seed) = Identity::present(&directory).unwrap();
+        let (_, seed) = Identity::stored_member(&directory).unwrap();
         files::renewal(&directory, &seed, issued, &renewed).unwrap()
     }
 
@@ -62,13 +62,13 @@ fn a_power_cut_at_any_step_leaves_the_old_identity_or_the_new_one() {
     for taken in 0..=count {
         let machine = Machine::new();
         let before = machine.load();
-        // A change of trust that comes along with the certificate.
+        // A new trust list accompanies the certificate.
         machine.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), wall_clock()).unwrap();
         let issued = machine.renewed();
         let after = Identity::of(&issued).unwrap();
         let steps = machine.steps(&issued);
         for step in steps.iter().take(taken) {
-            step.take(&machine.directory()).unwrap();
+            step.apply(&machine.directory()).unwrap();
         }
 
         let found = machine.load();
@@ -79,7 +79,7 @@ fn a_power_cut_at_any_step_leaves_the_old_identity_or_the_new_one() {
         assert_eq!(found.derive_secret("reset"), before.derive_secret("reset"));
         assert!(!machine.names().contains(&NEXT_KEY.to_owned()), "cut off after {taken} steps");
 
-        // And whatever was found can be renewed.
+        // Either identity can be renewed.
         Identity::store_renewed(&machine.directory(), &machine.renewed()).unwrap();
         assert_eq!(machine.names(), [AUTHORITY, CERTIFICATE, KEY, SEED, TRUST]);
         assert!(found.trust().stamp() <= machine.load().trust().stamp());
@@ -91,9 +91,9 @@ fn a_renewal_that_was_cut_off_is_read_even_where_nothing_can_be_written() {
     let machine = Machine::new();
     let issued = machine.renewed();
     for step in machine.steps(&issued).iter().take(3) {
-        step.take(&machine.directory()).unwrap();
+        step.apply(&machine.directory()).unwrap();
     }
-    // As if the rename had not come through: what is loaded does not depend on it.
+    // Skip the recovery, as if the rename had failed. Loading does not depend on it.
     let found = Identity::load_locked(&machine.directory()).unwrap();
     assert_eq!(found.holder().serial, Identity::of(&issued).unwrap().holder().serial);
     assert!(machine.names().contains(&NEXT_KEY.to_owned()));
@@ -103,7 +103,7 @@ fn a_renewal_that_was_cut_off_is_read_even_where_nothing_can_be_written() {
 fn a_new_key_that_others_can_read_is_not_taken() {
     let machine = Machine::new();
     for step in machine.steps(&machine.renewed()).iter().take(3) {
-        step.take(&machine.directory()).unwrap();
+        step.apply(&machine.directory()).unwrap();
     }
     let next = machine.directory().join(NEXT_KEY);
     fs::set_permissions(&next, fs::Permissions::from_mode(0o644)).unwrap();
@@ -144,13 +144,13 @@ fn a_failed_renewal_leaves_the_old_identity_and_nothing_else() {
     let machine = Machine::new();
     let before = machine.load();
     let steps = machine.steps(&machine.renewed());
-    // A directory in the certificate's place: the write fails there, as on a full disk.
+    // A directory at the certificate's path makes the write fail, as a full disk would.
     let place = machine.directory().join(CERTIFICATE);
     let aside = machine.home.path().join("aside");
     fs::rename(&place, &aside).unwrap();
     fs::create_dir(&place).unwrap();
     fs::write(place.join("x"), b"").unwrap();
-    assert!(files::take(&machine.directory(), &steps).is_err());
+    assert!(files::apply(&machine.directory(), &steps).is_err());
     fs::remove_dir_all(&place).unwrap();
     fs::rename(&aside, &place).unwrap();
     assert_eq!(machine.load().holder(), before.holder());

@@ -1,4 +1,4 @@
-//! A random key for much data, which is itself sealed with a passphrase. So the passphrase is stretched only once.
+//! A random key for bulk data, itself sealed with a passphrase, so that the passphrase is stretched only once.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use rand::RngExt as _;
@@ -11,7 +11,7 @@ use crate::encoding::{from_hex, to_hex};
 pub struct DataKey(RandomizedNonceKey);
 
 impl DataKey {
-    /// Shortest passphrase, in characters.
+    /// The minimum length of a passphrase, in characters.
     pub const PASSPHRASE_CHARACTERS_MIN: usize = CHARACTERS_MIN;
 
     /// Creates a key, and returns it with its sealed form. `None` if the passphrase is too short.
@@ -25,10 +25,10 @@ impl DataKey {
         Some((Self(key), super::seal(&Zeroizing::new(to_hex(&bytes[..])), passphrase)))
     }
 
-    /// Opens the sealed form.
+    /// Decrypts a key that [`Self::create`] sealed.
     ///
     /// # Errors
-    /// The passphrase is wrong, or the text is damaged or of a newer release.
+    /// The passphrase is wrong, or the text is damaged or from a newer release.
     pub fn open(sealed: &str, passphrase: &str) -> Result<Self, SealError> {
         let bytes = from_hex(&super::open_exactly(sealed, passphrase)?).map(Zeroizing::new);
         let key = bytes.and_then(|bytes| RandomizedNonceKey::new(&AES_256_GCM, &bytes[..]).ok());

@@ -1,4 +1,4 @@
-//! The file that a passphrase lies in: commands and members read it by the same rules.
+//! Passphrase files, which commands and members read by the same rules.
 
 use std::{fs::File, io, io::Read as _, path::Path};
 
@@ -6,38 +6,38 @@ use zeroize::Zeroizing;
 
 use crate::disk::{self, Unsafe};
 
-/// Longest file, in bytes: one that is longer is some other file.
+/// The maximum file size, in bytes. A larger file is assumed to be the wrong file.
 const BYTES_MAX: usize = 4096;
 
 /// Why the passphrase in a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum PassphraseFileError {
-    /// The file is not there, or cannot be read.
+    /// The file is missing or cannot be read.
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// Others can read it.
+    /// Other users can read the file.
     #[error(transparent)]
     Unsafe(#[from] Unsafe),
-    /// It is longer than a passphrase.
+    /// The file is too long to be a passphrase.
     #[error("it is longer than {BYTES_MAX} bytes")]
     TooLong,
-    /// It is not UTF-8.
+    /// The file is not valid UTF-8.
     #[error("it is not UTF-8 text")]
     NoText,
-    /// Nothing is in it.
+    /// The file is empty.
     #[error("it is empty")]
     Empty,
 }
 
-/// The passphrase in a file that only its owner can read: all of its text but the end of the last line.
+/// Reads a passphrase from a file that only its owner can read. Only trailing line breaks are removed.
 ///
 /// # Errors
-/// The file cannot be used; nothing of it is in the error.
+/// The file cannot be used. The error never includes its contents.
 pub fn read_passphrase(file: &Path) -> Result<Zeroizing<String>, PassphraseFileError> {
-    // Opened first: a file that is not there says so more plainly than its missing permissions.
+    // Open first: for a missing file, this gives a clearer error than the permission check.
     let opened = File::open(file)?;
     disk::check_secret(file)?;
-    // As long as it can become: growing would leave a copy of the secret behind.
+    // Allocate the maximum size, since a reallocation would leave a copy of the secret behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX + 1));
     opened.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > BYTES_MAX {
@@ -45,7 +45,7 @@ pub fn read_passphrase(file: &Path) -> Result<Zeroizing<String>, PassphraseFileE
     }
     let text = lineside_disk::text::decode(std::mem::take(&mut *bytes));
     let text = Zeroizing::new(text.map_err(|_| PassphraseFileError::NoText)?);
-    // Less is removed than from a password: a key that was encrypted with this very text must stay readable.
+    // Trim less than from a password: a key that was encrypted with this exact text must stay readable.
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(PassphraseFileError::Empty),
         passphrase => Ok(Zeroizing::new(passphrase.to_owned())),

@@ -1,8 +1,7 @@
-//! What comes back for a request, and whether it can be believed.
+//! Validation of the CA's response to a certificate request.
 //!
-//! On the way through the network an answer is inside a connection that was verified; on a USB stick it is
-//! not. So everything is checked here, the same for both: the certificate is for our key, and an authority of
-//! the list that came with it signed it.
+//! A response arrives over an authenticated connection, or unauthenticated on a USB stick. Both get the same checks:
+//! the certificate must be for the request's key, and signed by a CA in the accompanying trust list.
 
 use lineside_wire::{Enrolled, SignedTrust};
 use rustls_pki_types::CertificateDer;
@@ -11,65 +10,64 @@ use serde_bytes::ByteBuf;
 use super::CertificateRequest;
 use crate::{
     Identity, Issued, PeerIdentity, PeerIdentityError, Trust, TrustError,
-    chain::{CHAIN_MAX, leads_to},
+    chain::{CHAIN_MAX, is_trusted_client},
     csr,
     identity::files,
     peer::holder,
     pem,
-    x509::{Facts, since_1970},
+    x509::{ParsedCertificate, since_1970},
 };
 
-/// Longest file with an answer, in bytes: a trust list with all the revocations that there can be has less.
-const ANSWER_BYTES_MAX: usize = 2 << 20;
+/// The maximum size of a response file, in bytes. It fits a trust list with the maximum number of revocations.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
-/// Longest file with a request, in bytes. One of ours has 400; others' tools write a description in front of
-/// it.
+/// The maximum size of a request file, in bytes. This crate writes about 400, but other tools prepend a description.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
-/// Why an answer to a request makes no identity. Nothing was stored.
+/// The reason why the response to a certificate request is rejected. Nothing was stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnrolError {
-    /// The file is damaged, or not what it should be.
+    /// The file is damaged or of the wrong kind.
     #[error("the file is damaged or of the wrong kind ({0}): create and copy it again")]
     File(String),
-    /// There is none.
+    /// The response contains no certificate.
     #[error("no certificate in this file: run `lineside certs sign` again")]
     NoCertificate,
-    /// More than a chain has.
+    /// The certificate chain is too long.
     #[error(
         "the file holds {0} certificates, at most {CHAIN_MAX} are allowed: run `lineside certs sign` again"
     )]
     TooManyCertificates(usize),
-    /// The certificate cannot be read, or names no member.
+    /// The certificate cannot be parsed, or does not identify a member.
     #[error("{0}: run `lineside certs sign` again")]
     Certificate(#[from] PeerIdentityError),
-    /// It answers another request.
+    /// The certificate is for the key of another request.
     #[error(
         "the certificate is for another key: it belongs to one request, on one machine; install the one for \
          this request, or make a new request (`lineside certs request`)"
     )]
     OtherKey,
-    /// The trust list that came with it cannot be used.
+    /// The accompanying trust list is invalid.
     #[error(transparent)]
     Trust(#[from] TrustError),
-    /// The token names another authority.
+    /// The response is not from the CA that the token pins.
     #[error(
         "the response does not come from the token's CA: nothing was stored; does the address in \
          the token belong to another cluster?"
     )]
     OtherAuthority,
-    /// Nobody in its trust list signed it.
+    /// No CA in the trust list signed the certificate.
     #[error("no CA of the cluster signed this certificate: it was changed in transit; have it signed again")]
     NotSigned,
-    /// It is for another member than the one that asked.
+    /// The certificate is for a member other than the requester.
     #[error("the renewed certificate is another member's ({found}, not {own}): the current one is kept")]
     OtherMember {
-        /// Whose it is.
+        /// The role and node id in the certificate.
         found: String,
-        /// Who asked.
+        /// The role and node id of the requester.
         own: String,
     },
-    /// It does not last as long as the one that is here.
+    /// The renewed certificate expires before the current one.
     #[error(
         "the renewed certificate expires before the current one, which is kept: check the CA host's clock"
     )]
@@ -83,8 +81,9 @@ pub(super) fn complete(
 ) -> Result<Issued, EnrolError> {
     let (chain, _) = chain_of(request, answer)?;
     let trust = Trust::own(&answer.trust)?;
-    // Not just that it names that authority: a member that answers in a holder's place could add one of its own.
-    if expected.is_some_and(|expected| !trust.is_word_of(expected)) {
+    // The expected CA must have signed the list, not just appear in it: a member that impersonates a CA host could add
+    // a CA of its own.
+    if expected.is_some_and(|expected| !trust.is_signed_by(expected)) {
         return Err(EnrolError::OtherAuthority);
     }
     issued(request, &chain, &trust)
@@ -92,23 +91,22 @@ pub(super) fn complete(
 
 pub(super) fn renew(
     request: &CertificateRequest,
-    present: &Identity,
+    current: &Identity,
     answer: &Enrolled,
 ) -> Result<Issued, EnrolError> {
     let (chain, holder) = chain_of(request, answer)?;
-    if (holder.cluster, holder.role, holder.node) != present.member() {
-        let name = |who: &PeerIdentity| format!("{} {}", who.role, who.node);
-        return Err(EnrolError::OtherMember { found: name(&holder), own: name(present.holder()) });
+    if (holder.cluster, holder.role, holder.node) != current.member() {
+        let name = |peer: &PeerIdentity| format!("{} {}", peer.role, peer.node);
+        return Err(EnrolError::OtherMember { found: name(&holder), own: name(current.holder()) });
     }
-    // By the authority's own word the present one has not begun: its clock was ahead then, and was set right. What was
-    // carried on a stick has no such word.
-    let was_ahead = answer.now != 0 && since_1970(answer.now) < present.not_before();
-    if holder.not_after < present.not_after() && !was_ahead {
+    // If the current certificate is not yet valid by the CA's time, the CA's clock was ahead and has been corrected. A
+    // response from a file carries no time.
+    let was_ahead = answer.now != 0 && since_1970(answer.now) < current.not_before();
+    if holder.not_after < current.not_after() && !was_ahead {
         return Err(EnrolError::EndsEarlier);
     }
-    // An authority that has not heard of the newest change yet still renews; its list is then older than
-    // ours.
-    let known = present.trust();
+    // A CA host that has not received the latest change still renews, with an older list than the local one.
+    let known = current.trust();
     let trust = match known.succeed(&answer.trust) {
         Ok(newer) => newer,
         Err(TrustError::Older { .. } | TrustError::SameNumber(_)) => known.clone(),
@@ -117,7 +115,7 @@ pub(super) fn renew(
     issued(request, &chain, &trust)
 }
 
-/// The certificates of an answer, the first one for the request's key, and whom that one is for.
+/// Returns the response's chain and its holder, after checking that the leaf is for the request's key.
 fn chain_of<'a>(
     request: &CertificateRequest,
     answer: &'a Enrolled,
@@ -126,12 +124,12 @@ fn chain_of<'a>(
         return Err(EnrolError::TooManyCertificates(answer.certificates.len()));
     }
     let chain: Vec<_> = answer.certificates.iter().map(|one| CertificateDer::from(&one[..])).collect();
-    let facts = Facts::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
+    let parsed = ParsedCertificate::of(chain.first().ok_or(EnrolError::NoCertificate)?)?;
     let own = csr::read(&request.csr).expect("it was made or read before").key;
-    if rcgen::PublicKeyData::der_bytes(&own) != facts.public_key {
+    if rcgen::PublicKeyData::der_bytes(&own) != parsed.public_key {
         return Err(EnrolError::OtherKey);
     }
-    Ok((chain, holder(&facts)?))
+    Ok((chain, holder(&parsed)?))
 }
 
 fn issued(
@@ -139,7 +137,7 @@ fn issued(
     chain: &[CertificateDer<'_>],
     trust: &Trust,
 ) -> Result<Issued, EnrolError> {
-    if !leads_to(trust, chain) {
+    if !is_trusted_client(trust, chain) {
         return Err(EnrolError::NotSigned);
     }
     Ok(Issued {
@@ -150,11 +148,11 @@ fn issued(
     })
 }
 
-/// Reads a request from a file: DER, at most [`CSR_BYTES_MAX`](lineside_wire::CSR_BYTES_MAX). What it says is
-/// not looked at.
+/// Decodes a PEM request to DER of at most [`CSR_BYTES_MAX`](lineside_wire::CSR_BYTES_MAX) bytes, without parsing the
+/// DER.
 ///
 /// # Errors
-/// The text is too long, or no request.
+/// The text is too long, or is not a certificate request.
 pub fn request_from_pem(text: &str) -> Result<Vec<u8>, EnrolError> {
     let mut blocks = blocks_of(text, REQUEST_BYTES_MAX)?;
     match (blocks.pop(), blocks.len()) {
@@ -169,23 +167,23 @@ pub fn request_from_pem(text: &str) -> Result<Vec<u8>, EnrolError> {
     }
 }
 
-/// Writes the answer of `lineside certs sign` for a file: the certificates, and the trust list. The
-/// authority's clock is not in it: it would be as old as the way is long.
+/// Encodes the output of `lineside certs sign` as PEM: the certificates and the trust list. The CA's time is omitted,
+/// since it would be stale on arrival.
 #[must_use]
 pub fn enrolled_to_pem(answer: &Enrolled) -> String {
     let chain: Vec<_> = answer.certificates.iter().map(|one| CertificateDer::from(&one[..])).collect();
     pem::certificates(&chain) + &pem::write(pem::TRUST, &files::trust_to_bytes(&answer.trust))
 }
 
-/// Reads what [`enrolled_to_pem`] wrote; its `now` is 0. Whether it can be believed is for
+/// Decodes the output of [`enrolled_to_pem`], with `now` set to 0. Validate the result with
 /// [`CertificateRequest::complete`].
 ///
 /// # Errors
-/// The text is too long, damaged, or something else.
+/// The text is too long, damaged, or of the wrong kind.
 pub fn enrolled_from_pem(text: &str) -> Result<Enrolled, EnrolError> {
     let mut certificates = Vec::new();
     let mut trust = None::<SignedTrust>;
-    for block in blocks_of(text, ANSWER_BYTES_MAX)? {
+    for block in blocks_of(text, RESPONSE_BYTES_MAX)? {
         match (&block.label[..], &trust) {
             (pem::CERTIFICATE, _) => certificates.push(ByteBuf::from(block.bytes)),
             (pem::TRUST, None) => {

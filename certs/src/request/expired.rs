@@ -1,5 +1,4 @@
-//! Asking for a certificate with one that has ended. It opens no connection any more, but its key still proves who
-//! asks.
+//! Renewal of an expired certificate. It fails in handshakes, but its key still authenticates the requester.
 
 use lineside_wire::{NodeId, RenewExpiredParams};
 use rustls::SignatureScheme;
@@ -8,30 +7,30 @@ use serde_bytes::ByteBuf;
 use super::CertificateRequest;
 use crate::{
     Identity,
-    renewal_proof::{proven, replacement},
+    renewal_proof::{proof_message, replacement},
 };
 
 impl Identity {
-    /// The params of `certs.replace`: this identity's consent that the member `by` has it revoked. `None` if its key is
-    /// of another kind than the CA certifies.
+    /// Builds the params of `certs.replace`, which authorise the member `by` to have this identity revoked. Returns
+    /// `None` if the CA does not certify keys of this identity's type.
     #[must_use]
     pub fn replacement_proof(&self, by: NodeId) -> Option<RenewExpiredParams> {
         params(&CertificateRequest::new(), self, &replacement(by))
     }
 }
 
-/// The params of `enrol.renew`, signed for this connection; `None` when the key cannot sign so, as no authority of ours
-/// has certified it.
+/// Builds the params of `enrol.renew`, signed for this connection. Returns `None` unless the key is ECDSA P-256, the
+/// only type that the CA certifies.
 pub(super) fn params(
     request: &CertificateRequest,
-    present: &Identity,
+    current: &Identity,
     exporter: &[u8; 32],
 ) -> Option<RenewExpiredParams> {
-    let certified = present.certified();
+    let certified = current.certified();
     let signer = certified.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256])?;
     Some(RenewExpiredParams {
         certificate: ByteBuf::from(certified.cert.first()?.to_vec()),
         csr: ByteBuf::from(request.csr.clone()),
-        proof: ByteBuf::from(signer.sign(&proven(exporter, &request.csr)).ok()?),
+        proof: ByteBuf::from(signer.sign(&proof_message(exporter, &request.csr)).ok()?),
     })
 }

@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _
 
 use crate::crypto::web_provider;
 
-/// Settings for connections to whoever has one of the certificates in this file (PEM), or one that they have issued.
+/// Creates a client configuration that accepts the certificates in a PEM file, and any that they have issued.
 ///
 /// # Errors
 /// The file cannot be read, or has no certificate.
@@ -85,7 +85,8 @@ impl ServerCertVerifier for DeviceVerifier {
     }
 }
 
-/// rustls's own functions reject a certificate of version 1 before they look at its key.
+/// Verifies a handshake signature with the certificate's raw key, since rustls's functions reject X.509 v1
+/// certificates.
 fn verify_with_key_of(
     certificate: &CertificateDer<'_>,
     message: &[u8],

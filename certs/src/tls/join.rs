@@ -1,4 +1,4 @@
-//! TLS for joining: the one side has no certificate yet, and knows the other by its authority's hash alone.
+//! TLS for joining. The client has no certificate yet, and authenticates the server by its CA's fingerprint alone.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -23,25 +23,28 @@ use crate::{
     crypto::provider,
     encoding::to_hex,
     names::{parse_cluster_uri, server_name_of_any_member},
-    x509::Facts,
+    x509::ParsedCertificate,
 };
 
-/// What stands behind the hash in the name under which a joiner dials.
+/// The suffix of the server name that a joiner dials.
 const JOIN_DOMAIN: &str = ".join.lineside.internal";
 
-/// The name under which a joiner dials: it says which authority's certificate is to be shown. Nothing is proven by it.
+/// Returns the server name that a joiner dials. It selects the CA whose certificate is presented, and authenticates
+/// nothing.
 #[must_use]
 pub fn join_server_name(authority: &[u8; 32]) -> String {
     to_hex(&authority[..8]) + JOIN_DOMAIN
 }
 
-/// The joining side: shows no certificate, and takes only one that was signed by the authority with this hash, for any
-/// member of that authority's cluster. All of it is checked before the handshake ends, and so before anything is sent.
+/// Creates a joiner's client configuration, which pins the CA with the fingerprint `authority`.
 ///
-/// For one connection: the second value holds what was presented there.
+/// The joiner presents no certificate, and accepts only a join certificate that this CA signed for its cluster. All
+/// checks happen during the handshake, before any application data is sent.
+///
+/// Use the configuration for one connection only: the second value records the CA that the server presented.
 ///
 /// # Errors
-/// The crypto provider has no TLS 1.3: a defect of ours.
+/// The crypto provider lacks TLS 1.3, which is a bug in this crate.
 pub fn join_client_config(
     authority: &[u8; 32],
     clock: &Clock,
@@ -52,7 +55,7 @@ pub fn join_client_config(
     let mut config = ClientConfig::builder_with_details(provider(), Arc::new(clock.clone()))
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsError::of)?
-        .dangerous() // Stricter than the stock verifier: it delegates to that, with one authority of its own choice.
+        .dangerous() // Delegates to the standard verifier, with the pinned CA as its only root.
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
@@ -61,20 +64,20 @@ pub fn join_client_config(
     Ok((Arc::new(config), presented))
 }
 
-/// What the other side of a join showed in the place of the authority that was expected.
+/// The CA that the server presented during a join, if it was not the expected one.
 #[derive(Clone, Debug, Default)]
 pub struct PresentedAuthority(Arc<OnceLock<Option<[u8; 32]>>>);
 
 impl PresentedAuthority {
-    /// Whether the expected authority was missing, and which one was there instead: SHA-256 of its SPKI, when there was
-    /// any. `None` while nothing is known to be wrong with the authority.
+    /// Returns `Some` if the expected CA was missing from the server's chain, and `None` while no mismatch is known.
+    /// The inner value is the SHA-256 of the SPKI of the CA that was presented instead, if any.
     #[must_use]
     pub fn instead(&self) -> Option<Option<[u8; 32]>> {
         self.0.get().copied()
     }
 }
 
-/// The certificates that are shown to joiners, by the names under which they dial.
+/// The join certificates, by server name.
 #[derive(Debug)]
 pub(super) struct JoinerCertificates(Vec<(String, Arc<CertifiedKey>)>);
 
@@ -84,22 +87,22 @@ impl JoinerCertificates {
         Self(certificates.0.iter().map(named).collect())
     }
 
-    /// The one that was asked for. To somebody who asks for an authority that is not here any one is shown: the joiner
-    /// then sees which authority is, and can say so.
-    pub(super) fn to(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let asked = self.0.iter().find(|(own, _)| name == Some(own));
-        asked.or(self.0.last()).map(|(_, key)| Arc::clone(key))
+    /// Returns the certificate for a server name. An unknown name gets the last one, so that the joiner can report
+    /// which CA it found.
+    pub(super) fn for_name(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        let requested = self.0.iter().find(|(own, _)| name == Some(own));
+        requested.or(self.0.last()).map(|(_, key)| Arc::clone(key))
     }
 }
 
-/// Takes only what the authority with this hash signed, for a holder of its key.
+/// A verifier that accepts only join certificates of the CA with this fingerprint.
 #[derive(Debug)]
 struct AuthorityVerifier {
     authority: [u8; 32],
     presented: PresentedAuthority,
 }
 
-/// The authority of the token is not in the chain.
+/// The token's CA is not in the server's chain.
 #[derive(Debug, thiserror::Error)]
 #[error("the CA with the SHA-256 {0} is not among the certificates that were presented")]
 struct NotPresented(String);
@@ -109,7 +112,7 @@ impl ServerCertVerifier for AuthorityVerifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _asked: &ServerName<'_>,
+        _server_name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
@@ -120,19 +123,19 @@ impl ServerCertVerifier for AuthorityVerifier {
             return Err(CertificateError::Other(OtherError(Arc::new(reason))).into());
         };
         let unsuitable = || Error::from(CertificateError::BadEncoding);
-        let facts = Facts::of(authority).map_err(|_| unsuitable())?;
-        let cluster = facts.only_uri().ok().and_then(parse_cluster_uri).filter(|_| facts.is_authority);
+        let parsed = ParsedCertificate::of(authority).map_err(|_| unsuitable())?;
+        let cluster = parsed.only_uri().ok().and_then(parse_cluster_uri).filter(|_| parsed.is_authority);
         let name = server_name_of_any_member(cluster.ok_or_else(unsuitable)?);
         let name = ServerName::try_from(name).map_err(|_| unsuitable())?;
-        let leaf = Facts::of(end_entity).map_err(|_| unsuitable())?;
+        let leaf = ParsedCertificate::of(end_entity).map_err(|_| unsuitable())?;
         if !leaf.uris.is_empty() {
-            // A member's own certificate. What is shown here is made by whoever has the authority's key, and has no URI
-            // name: no member can pass itself off as one who has it.
+            // This is a member certificate. Join certificates have no URI name and require the CA's key, so an ordinary
+            // member cannot impersonate a CA host.
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
-        // Whoever joins, or comes back after a long time, may have a clock that is wrong either way, and nobody to tell
-        // it. What is shown here is made anew every hour; an old one in wrong hands is worth nothing, because a
-        // certificate for the joiner takes the authority's key, and its proof is good for this connection alone.
+        // A machine that joins or returns after a long time may have a clock that is wrong in either direction, and no
+        // peer to correct it. Join certificates are reissued hourly, and a stolen old one is useless: enrolling the
+        // joiner requires the CA's key, and the joiner's proof is bound to this connection.
         let last = leaf.not_after.saturating_sub(1).max(leaf.not_before);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().clamp(leaf.not_before, last)));
         let mut roots = RootCertStore::empty();
@@ -168,5 +171,5 @@ impl ServerCertVerifier for AuthorityVerifier {
 
 /// SHA-256 of a certificate's SPKI; `None` when it cannot be read.
 fn spki_hash(certificate: &CertificateDer<'_>) -> Option<[u8; 32]> {
-    Facts::of(certificate).ok().map(|facts| facts.spki_sha256)
+    ParsedCertificate::of(certificate).ok().map(|parsed| parsed.spki_sha256)
 }

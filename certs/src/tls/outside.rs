@@ -1,4 +1,4 @@
-//! TLS to servers that are no members: receivers of webhooks, and brokers.
+//! TLS to servers outside the cluster: webhook receivers and brokers.
 
 use std::{
     io,
@@ -11,18 +11,18 @@ use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use crate::crypto::web_provider;
 
-/// The certificates that the system trusts, where distributions keep them.
+/// The locations of the system's CA bundle in common distributions.
 const ROOTS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The file with the authorities that the system trusts.
+/// Returns the path of the system's CA bundle.
 #[must_use]
 pub fn system_roots() -> Option<PathBuf> {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
     named.into_iter().chain(ROOTS.map(PathBuf::from)).find(|file| file.exists())
 }
 
-/// Settings for connections to whoever has a certificate of an authority in this file (PEM).
+/// Creates a client configuration that trusts the CAs in the PEM file `roots`.
 ///
 /// # Errors
 /// The file cannot be read.

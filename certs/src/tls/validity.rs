@@ -1,8 +1,8 @@
-//! Certificates are taken before their begin, and never after their end.
+//! Verifiers that enforce a certificate's `notAfter`, but not its `notBefore`.
 //!
-//! An authority whose clock was ahead for a moment signs certificates that begin in the future, and a machine whose
-//! clock is behind takes every certificate for one. Nobody gains anything by showing one early: the authority did sign
-//! it. So each chain is verified at a moment at which all of it has begun.
+//! A CA whose clock is briefly ahead signs certificates that are not yet valid, and to a machine whose clock is behind,
+//! all certificates look that way. Accepting one early is harmless, since the CA did sign it. So each chain is verified
+//! no earlier than its latest `notBefore`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,24 +13,25 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::x509::Facts;
+use crate::x509::ParsedCertificate;
 
-/// The stock verifier, asked about a moment at which the chain has begun.
+/// Runs the standard verifier at the [`verification_time`].
 #[derive(Debug)]
-pub(super) struct EndOnlyVerifier<V: ?Sized>(pub(super) Arc<V>);
+pub(super) struct ExpiryOnlyVerifier<V: ?Sized>(pub(super) Arc<V>);
 
-/// `now`, or the latest begin in the chain when that is later. What cannot be read is refused by the verifier.
-pub(super) fn once_begun(
+/// Returns the later of `now` and the chain's latest `notBefore`. Malformed certificates are left for the verifier to
+/// reject.
+pub(super) fn verification_time(
     now: UnixTime,
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> UnixTime {
-    let begins = std::iter::once(leaf).chain(intermediates).filter_map(|one| Facts::of(one).ok());
-    let latest = begins.map(|facts| facts.not_before).max().unwrap_or(0);
+    let begins = std::iter::once(leaf).chain(intermediates).filter_map(|one| ParsedCertificate::of(one).ok());
+    let latest = begins.map(|parsed| parsed.not_before).max().unwrap_or(0);
     UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().max(latest)))
 }
 
-impl<V: ServerCertVerifier + ?Sized> ServerCertVerifier for EndOnlyVerifier<V> {
+impl<V: ServerCertVerifier + ?Sized> ServerCertVerifier for ExpiryOnlyVerifier<V> {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -39,7 +40,7 @@ impl<V: ServerCertVerifier + ?Sized> ServerCertVerifier for EndOnlyVerifier<V> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let now = once_begun(now, end_entity, intermediates);
+        let now = verification_time(now, end_entity, intermediates);
         self.0.verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }
 
@@ -66,7 +67,7 @@ impl<V: ServerCertVerifier + ?Sized> ServerCertVerifier for EndOnlyVerifier<V> {
     }
 }
 
-impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for EndOnlyVerifier<V> {
+impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for ExpiryOnlyVerifier<V> {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }
@@ -85,7 +86,11 @@ impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for EndOnlyVerifier<V> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(end_entity, intermediates, once_begun(now, end_entity, intermediates))
+        self.0.verify_client_cert(
+            end_entity,
+            intermediates,
+            verification_time(now, end_entity, intermediates),
+        )
     }
 
     fn verify_tls12_signature(

@@ -1,15 +1,15 @@
-//! Where to join: an address as a token can have it.
+//! Parses the addresses in a join token.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::TOKEN_PORT;
 
-/// Longest host name, in bytes: DNS's own limit.
+/// The DNS limit for a host name, in bytes.
 pub(super) const HOST_BYTES_MAX: usize = 253;
-/// Longest part of a host name between two dots.
+/// The DNS limit for one label, in bytes.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Gives the address's one spelling, with the port; the error says what is wrong with it.
+/// Returns the canonical form of an address, including the port, or the reason why it is invalid.
 pub(super) fn canonical(text: &str) -> Result<String, &'static str> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or("the ']' is missing")?;
@@ -62,7 +62,7 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     if !host.split('.').all(legal) {
         return Err("a host name may only contain letters, digits, '-', '_', and single dots between them");
     }
-    // What ends in digits is meant as an IPv4 address, and resolvers guess which: 10.1 is 10.0.0.1 for some.
+    // A numeric last label indicates a malformed IPv4 address, at which resolvers guess: some read 10.1 as 10.0.0.1.
     if host.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit())) {
         Err("an IPv4 address has four numbers from 0 to 255")
     } else {

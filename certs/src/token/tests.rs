@@ -1,4 +1,4 @@
-//! One spelling, and a sentence for each that is none.
+//! Tests of the canonical token encoding, parse errors and proofs.
 
 use proptest::prelude::*;
 
@@ -53,7 +53,7 @@ fn a_token_that_was_cut_off_is_no_token() {
     for length in 0..LINE.len() {
         let cut = &LINE[..length];
         match cut.parse::<Token>() {
-            // Behind the `@` a shorter text can be the address of another machine; nothing can tell.
+            // Truncation after the `@` is undetectable if it leaves a valid address.
             Ok(read) => assert!(without_port <= length && read.id() == token().id(), "{cut}"),
             Err(error) => assert!(error.to_string().contains(':'), "{error}"),
         }
@@ -91,7 +91,7 @@ fn what_is_wrong_with_a_token_is_said_and_what_to_do() {
                 reason: "a host name may only contain letters, digits, '-', '_', and single dots between them",
             },
         ),
-        // The last character of each part has bits that mean nothing and have to be zero.
+        // The last character of each field has unused bits, which must be zero.
         (parts(&"A".repeat(42), &id, &secret), damaged("the CA's fingerprint")),
         (parts(&format!("{}B", "A".repeat(42)), &id, &secret), damaged("the CA's fingerprint")),
         (parts(&authority, &format!("{}B", "A".repeat(10)), &secret), damaged("the id")),

@@ -1,4 +1,4 @@
-//! Reads certificate revocation lists.
+//! Parses certificate revocation lists (CRLs).
 
 use std::collections::BTreeSet;
 
@@ -8,28 +8,27 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::encoding::to_hex;
 
-/// What a revocation list says. Its signature is not checked here.
+/// A parsed CRL, whose signature is not yet verified.
 pub(super) struct Crl {
-    /// Counts the lists of one authority.
+    /// The CRL number, which increases with each list of a CA.
     pub(super) number: u64,
-    /// Serial numbers, lower-case hexadecimal.
+    /// The revoked serial numbers, in lower-case hexadecimal.
     pub(super) serials: BTreeSet<String>,
-    /// The bytes that were signed.
+    /// The bytes that `signature` covers.
     pub(super) signed: Vec<u8>,
-    /// The signature over them.
     pub(super) signature: Vec<u8>,
 }
 
-/// Reads the revocation list of an authority, all of it and nothing behind it.
+/// Parses a CA's CRL. Rejects trailing bytes.
 ///
 /// # Errors
-/// It is not one, not this authority's, or longer than a list may be; the text says how.
+/// The CRL is malformed, belongs to another CA, or has too many entries.
 pub(super) fn read(der: &[u8], authority: &CertificateDer<'_>) -> Result<Crl, String> {
     let (rest, crl) = CertificateRevocationList::from_der(der).map_err(|error| error.to_string())?;
     if !rest.is_empty() {
         return Err(format!("{} bytes follow it", rest.len()));
     }
-    // What TLS goes by has to be able to read it, too: a list that only one of the two takes would be no list.
+    // The TLS verifier uses a different parser, which must accept the CRL too.
     webpki::BorrowedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
     let (_, authority) = X509Certificate::from_der(authority).map_err(|error| error.to_string())?;
     if crl.issuer().as_raw() != authority.subject().as_raw() {

@@ -1,4 +1,4 @@
-//! Trust lists from authorities that are made for the test.
+//! Tests of trust list validation, with hand-built CAs.
 
 use std::time::SystemTime;
 
@@ -17,7 +17,7 @@ use crate::names::{authority_name, cluster_uri};
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 const PRESS: NodeId = NodeId::from_bytes([0x11; 16]);
 
-/// One generation of an authority.
+/// One CA generation.
 struct TestCa {
     generation: u32,
     certificate: CertificateDer<'static>,
@@ -155,7 +155,7 @@ fn api_key(id: u8, patterns: usize) -> ApiKey {
 #[test]
 fn a_key_that_was_taken_back_stays_so_whatever_a_later_list_says() {
     let ca = TestCa::new(1);
-    let told = |number, keys: &[u8], revoked: &[u8]| {
+    let signed_list = |number, keys: &[u8], revoked: &[u8]| {
         let revoked =
             revoked.iter().map(|id| RevokedApiKey { at: 7, id: ByteArray::new([*id; 8]), ends: None });
         let keys = keys.iter().map(|id| api_key(*id, 1)).collect();
@@ -163,17 +163,17 @@ fn a_key_that_was_taken_back_stays_so_whatever_a_later_list_says() {
         sign(&TrustList { keys, revoked_keys: revoked.collect(), ..list }, &[&ca])
     };
     let ids = |trust: &Trust| trust.keys().iter().map(|key| key.id[0]).collect::<Vec<_>>();
-    let first = Trust::own(&told(1, &[1, 2], &[])).unwrap();
+    let first = Trust::own(&signed_list(1, &[1, 2], &[])).unwrap();
     assert_eq!(ids(&first), [1, 2]);
-    let second = first.succeed(&told(2, &[2], &[1])).unwrap();
+    let second = first.succeed(&signed_list(2, &[2], &[1])).unwrap();
     assert_eq!(ids(&second), [2]);
-    // Signed by a copy of the authority that has not heard of it.
-    let third = second.succeed(&told(3, &[1, 2, 3], &[])).unwrap();
+    // A stale copy of the CA signs a list without the revocation.
+    let third = second.succeed(&signed_list(3, &[1, 2, 3], &[])).unwrap();
     assert_eq!(ids(&third), [2, 3]);
     assert!(third.lacks_revocations() && !second.lacks_revocations() && !first.lacks_revocations());
-    assert_eq!(ids(&third.succeed(&told(4, &[1, 2, 3], &[3])).unwrap()), [2]);
-    // In one list, too, and whatever comes of it.
-    assert_eq!(ids(&Trust::own(&told(5, &[4, 5], &[5])).unwrap()), [4]);
+    assert_eq!(ids(&third.succeed(&signed_list(4, &[1, 2, 3], &[3])).unwrap()), [2]);
+    // A revocation also overrides a key in the same list.
+    assert_eq!(ids(&Trust::own(&signed_list(5, &[4, 5], &[5])).unwrap()), [4]);
 }
 
 #[test]
@@ -194,11 +194,11 @@ fn a_list_with_more_keys_than_there_can_be_is_damaged() {
 #[test]
 fn an_older_list_and_the_present_one_are_not_taken() {
     let ca = TestCa::new(1);
-    let told = |number| sign(&list(number, vec![ca.entry(number, &[])]), &[&ca]);
-    let trust = Trust::own(&told(5)).unwrap();
-    assert_eq!(trust.succeed(&told(4)).unwrap_err(), TrustError::Older { number: 4, known: 5 });
-    assert_eq!(trust.succeed(&told(5)).unwrap_err(), TrustError::SameNumber(5));
-    assert!(trust.succeed(&told(6)).is_ok());
+    let signed_list = |number| sign(&list(number, vec![ca.entry(number, &[])]), &[&ca]);
+    let trust = Trust::own(&signed_list(5)).unwrap();
+    assert_eq!(trust.succeed(&signed_list(4)).unwrap_err(), TrustError::Older { number: 4, known: 5 });
+    assert_eq!(trust.succeed(&signed_list(5)).unwrap_err(), TrustError::SameNumber(5));
+    assert!(trust.succeed(&signed_list(6)).is_ok());
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn a_list_of_another_cluster_or_signed_by_nobody_that_is_trusted_is_not_taken() 
         assert_eq!(trust.succeed(&signed).unwrap_err(), TrustError::NotSigned);
         assert_eq!(Trust::own(&signed).unwrap_err(), TrustError::NotSigned);
     }
-    // Its own authorities vouch for a stranger's list; ours do not.
+    // A foreign list is self-consistent, but no locally trusted CA has signed it.
     let foreign = sign(&list(1, vec![stranger.entry(1, &[])]), &[&stranger]);
     assert!(Trust::own(&foreign).is_ok());
     assert_eq!(trust.succeed(&foreign).unwrap_err(), TrustError::NotSigned);
@@ -269,7 +269,7 @@ fn a_newer_list_that_forgets_a_revoked_node_does_not_let_it_back_in() {
     let ca = TestCa::new(1);
     let out = TrustList { revoked_nodes: vec![PRESS], ..list(5, vec![ca.entry(5, &[])]) };
     let trust = Trust::own(&sign(&out, &[&ca])).unwrap();
-    // Signed by a copy of the authority that was off when the node was revoked.
+    // Signed by a copy of the CA that was offline when the node was revoked.
     let forgotten = sign(&list(6, vec![ca.entry(6, &[])]), &[&ca]);
     let next = trust.succeed(&forgotten).unwrap();
     assert_eq!((next.stamp().number, next.judge(&peer(1, 7))), (6, TrustDecision::Revoked));
@@ -279,18 +279,18 @@ fn a_newer_list_that_forgets_a_revoked_node_does_not_let_it_back_in() {
 fn a_list_is_the_word_of_the_authority_that_signed_it_and_of_no_other_in_it() {
     let ca = TestCa::new(1);
     let other = TestCa::new(2);
-    let spki = |of: &TestCa| Facts::of(&of.certificate).unwrap().spki_sha256;
+    let spki = |of: &TestCa| ParsedCertificate::of(&of.certificate).unwrap().spki_sha256;
     let both = list(1, vec![ca.entry(1, &[]), other.entry(1, &[])]);
-    // Who has no key of the cluster takes what is public of it, and adds an authority of his own.
+    // The forged list has the cluster's public CA certificate, and is signed by an added CA.
     let forged = Trust::own(&sign(&both, &[&other])).unwrap();
-    assert!(forged.has_authority(&spki(&ca)) && !forged.is_word_of(&spki(&ca)));
-    let told_so = TrustSignature { generation: 1, signature: ByteBuf::from(vec![0; 70]) };
+    assert!(forged.has_authority(&spki(&ca)) && !forged.is_signed_by(&spki(&ca)));
+    let bogus = TrustSignature { generation: 1, signature: ByteBuf::from(vec![0; 70]) };
     let mut signed = sign(&both, &[&other]);
-    signed.signatures.push(told_so);
-    assert!(!Trust::own(&signed).unwrap().is_word_of(&spki(&ca)));
-    assert!(Trust::own(&sign(&both, &[&other, &ca])).unwrap().is_word_of(&spki(&ca)));
-    assert!(!forged.is_word_of(&[0; 32]));
-    assert!(!Trust::bare(vec![ca.certificate.clone()]).unwrap().is_word_of(&spki(&ca)));
+    signed.signatures.push(bogus);
+    assert!(!Trust::own(&signed).unwrap().is_signed_by(&spki(&ca)));
+    assert!(Trust::own(&sign(&both, &[&other, &ca])).unwrap().is_signed_by(&spki(&ca)));
+    assert!(!forged.is_signed_by(&[0; 32]));
+    assert!(!Trust::bare(vec![ca.certificate.clone()]).unwrap().is_signed_by(&spki(&ca)));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn whoever_a_stolen_authority_vouched_for_goes_with_it_whatever_he_calls_himself
     let during = list(2, vec![stolen.entry(1, &[]), new.entry(1, &[])]);
     let during = Trust::own(&sign(&during, &[&stolen, &new])).unwrap();
     let after = during.succeed(&sign(&list(3, vec![new.entry(2, &[])]), &[&new])).unwrap();
-    let shown = |by: &TestCa| {
+    let chain_from = |by: &TestCa| {
         let uri = crate::names::member_uri(CLUSTER, Role::Node, PRESS);
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(uri).unwrap())];
@@ -309,7 +309,7 @@ fn whoever_a_stolen_authority_vouched_for_goes_with_it_whatever_he_calls_himself
         vec![CertificateDer::from(leaf), CertificateDer::from(cross)]
     };
     for (by, then) in [(&new, TrustDecision::Trusted), (&thief, TrustDecision::UnknownAuthority)] {
-        let chain = shown(by);
+        let chain = chain_from(by);
         let peer = crate::peer_identity(&chain).unwrap();
         assert_eq!(peer.generation, 2);
         assert_eq!(

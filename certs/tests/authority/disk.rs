@@ -1,11 +1,11 @@
-//! What is on the disk: whole, private, one change after the other, and clear about what is wrong.
+//! The CA's files: atomicity, permissions, locking and error messages.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 
 use lineside_certs::{Authority, AuthorityError, Revoke, Subject, TOKEN_LIFETIME, TokenOrder, TokenState};
 use lineside_wire::{NodeId, Role};
 
-use super::test_ca::{EXPORTER, FROM, TestCa, ask, key, request};
+use super::test_ca::{EXPORTER, FROM, TestCa, join_params, key, request};
 
 #[test]
 fn keys_and_the_registry_are_private() {
@@ -76,12 +76,12 @@ fn what_two_processes_change_at_once_is_all_there_afterwards() {
     const EACH: usize = 12;
     let ca = TestCa::new();
     let other = ca.reopened();
-    let work = |authority: &Authority, who: u8| {
+    let work = |authority: &Authority, process: u8| {
         for turn in 0..EACH {
             let token = authority.create_token(&order(), ca.now).unwrap();
-            let params = ask(&token, Role::Node, &request(&key()));
+            let params = join_params(&token, Role::Node, &request(&key()));
             authority.join(&params, &EXPORTER, FROM, ca.now).unwrap();
-            let node = NodeId::from_bytes([who * 100 + u8::try_from(turn).unwrap(); 16]);
+            let node = NodeId::from_bytes([process * 100 + u8::try_from(turn).unwrap(); 16]);
             authority.revoke(&Revoke::Node(node), ca.now).unwrap();
         }
     };
@@ -95,7 +95,7 @@ fn what_two_processes_change_at_once_is_all_there_afterwards() {
     let list = ca.list();
     assert_eq!((tokens.len(), serials.len(), list.revoked_nodes.len()), (2 * EACH, 2 * EACH, 2 * EACH));
     assert_eq!(list.number, 1 + 2 * EACH as u64, "no number was used twice");
-    let used = ca.diary().iter().filter(|line| line["event"] == "token_used").count();
+    let used = ca.audit_log().iter().filter(|line| line["event"] == "token_used").count();
     assert_eq!(used, 2 * EACH);
 }
 
@@ -106,7 +106,7 @@ fn of_two_that_use_one_token_at_once_one_joins() {
     for _ in 0..5 {
         let token = ca.token(Role::Node);
         let join = |authority: &Authority| {
-            let params = ask(&token, Role::Node, &request(&key()));
+            let params = join_params(&token, Role::Node, &request(&key()));
             authority.join(&params, &EXPORTER, FROM, ca.now).is_ok()
         };
         let joined = std::thread::scope(|scope| {
@@ -122,16 +122,16 @@ fn of_two_that_use_one_token_at_once_one_joins() {
 fn without_a_diary_nothing_is_done() {
     let ca = TestCa::new();
     let token = ca.token(Role::Node);
-    let diary = fs::read(ca.file("audit.jsonl")).unwrap();
+    let audit_log = fs::read(ca.file("audit.jsonl")).unwrap();
     fs::remove_file(ca.file("audit.jsonl")).unwrap();
     fs::create_dir(ca.file("audit.jsonl")).unwrap();
-    assert!(ca.join(&ask(&token, Role::Node, &request(&key()))).is_err());
+    assert!(ca.join(&join_params(&token, Role::Node, &request(&key()))).is_err());
     assert!(ca.authority.revoke(&Revoke::Node(NodeId::from_bytes([9; 16])), ca.now).is_err());
     fs::remove_dir(ca.file("audit.jsonl")).unwrap();
-    fs::write(ca.file("audit.jsonl"), diary).unwrap();
+    fs::write(ca.file("audit.jsonl"), audit_log).unwrap();
     assert_eq!(ca.authority.tokens(ca.now).unwrap()[0].state, TokenState::Open);
     assert!(ca.authority.issued().unwrap().is_empty() && ca.list().number == 1);
-    ca.join(&ask(&token, Role::Node, &request(&key()))).unwrap();
+    ca.join(&join_params(&token, Role::Node, &request(&key()))).unwrap();
 }
 
 #[test]
@@ -146,17 +146,18 @@ fn a_passphrase_locks_the_key_until_it_is_taken_off() {
     assert!(matches!(Authority::load(&directory), Err(AuthorityError::Locked(_))));
     assert!(matches!(Authority::unlock(&directory, "correct hors"), Err(AuthorityError::WrongPassphrase(_))));
 
-    // The next generation's key is under the same one.
-    let desk = Authority::unlock(&directory, "correct horse").unwrap();
+    // The next generation's key uses the same passphrase.
+    let other_process = Authority::unlock(&directory, "correct horse").unwrap();
     ca.authority.rotation_start(ca.now).unwrap();
     assert!(!fs::read_to_string(ca.file("ca-g2.key")).unwrap().contains("PRIVATE KEY"));
-    desk.issue(&Subject::new(Role::Node, "press"), ca.now).unwrap();
-    assert_eq!(desk.fingerprint(), ca.authority.fingerprint());
+    other_process.issue(&Subject::new(Role::Node, "press"), ca.now).unwrap();
+    assert_eq!(other_process.fingerprint(), ca.authority.fingerprint());
 
-    desk.set_passphrase(None).unwrap();
+    other_process.set_passphrase(None).unwrap();
     assert!(!Authority::is_locked(&directory).unwrap());
     Authority::load(&directory).unwrap();
-    let events: Vec<_> = ca.diary().iter().map(|line| line["event"].as_str().unwrap().to_owned()).collect();
+    let events: Vec<_> =
+        ca.audit_log().iter().map(|line| line["event"].as_str().unwrap().to_owned()).collect();
     assert!(
         events.iter().any(|event| event == "passphrase_set")
             && events.last().unwrap() == "passphrase_removed"
@@ -185,7 +186,7 @@ fn an_authority_whose_passphrase_another_process_changed_begins_no_rotation() {
     ca.authority.set_passphrase(Some("correct horse")).unwrap();
     assert!(matches!(other.rotation_start(ca.now), Err(AuthorityError::Locked(_))));
     other.issue(&Subject::new(Role::Node, "press"), ca.now).unwrap();
-    // Nor has it the next one's key; what was decided it can tell all the same.
+    // The other process cannot load the new key either, but can still read the trust list.
     ca.authority.rotation_start(ca.now).unwrap();
     assert_eq!(other.trust().unwrap(), ca.authority.trust().unwrap());
     let refused = other.issue(&Subject::new(Role::Node, "weld"), ca.now);

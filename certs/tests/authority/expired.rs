@@ -1,4 +1,4 @@
-//! Who gets a certificate for one that is over, and who does not.
+//! Renewal of expired certificates.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use super::test_ca::{EXPORTER, FROM, TestCa};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A machine with its key, as it lies on its disk.
+/// Issues an identity, including its private key.
 fn machine(ca: &TestCa, role: Role, name: &str) -> Identity {
     Identity::of(&ca.authority.issue(&Subject::new(role, name), ca.now).unwrap()).unwrap()
 }
 
-/// What the authority answers to a proof that was made for the connection with this exporter.
-fn ask_by(
+/// Calls `enrol.renew` with a proof that is bound to `exporter`.
+fn renew_with(
     ca: &TestCa,
     machine: &Identity,
     request: &CertificateRequest,
@@ -25,9 +25,9 @@ fn ask_by(
     ca.authority.renew_expired(&params, &EXPORTER, FROM, ca.now)
 }
 
-fn ask(ca: &TestCa, machine: &Identity) -> Result<Identity, RenewRefusal> {
+fn renew(ca: &TestCa, machine: &Identity) -> Result<Identity, RenewRefusal> {
     let request = CertificateRequest::new();
-    let answer = ask_by(ca, machine, &request, EXPORTER)?;
+    let answer = renew_with(ca, machine, &request, EXPORTER)?;
     Ok(Identity::of(&request.renew(machine, &answer).unwrap()).unwrap())
 }
 
@@ -35,9 +35,9 @@ fn ask(ca: &TestCa, machine: &Identity) -> Result<Identity, RenewRefusal> {
 fn a_machine_that_was_off_for_most_of_a_year_comes_back_as_the_one_that_it_was() {
     let mut ca = TestCa::new();
     let press = machine(&ca, Role::Node, "press");
-    ca.pass(360 * DAY);
+    ca.advance(360 * DAY);
     press.check_validity(ca.now).unwrap_err();
-    let back = ask(&ca, &press).unwrap();
+    let back = renew(&ca, &press).unwrap();
     assert_eq!((back.node(), back.role(), back.name()), (press.node(), press.role(), press.name()));
     back.check_validity(ca.now).unwrap();
     let line = ca.last_line();
@@ -54,8 +54,8 @@ fn beyond_the_limit_and_where_there_is_none_it_joins_anew() {
         let lifetimes = Lifetimes { renew_expired_within: limit, ..Lifetimes::default() };
         ca.authority = ca.reopened().with_lifetimes(lifetimes);
         let press = machine(&ca, Role::Node, "press");
-        ca.pass(off);
-        let refused = ask(&ca, &press).err().unwrap();
+        ca.advance(off);
+        let refused = renew(&ca, &press).err().unwrap();
         assert!(refused.to_string().contains("join again"), "{refused}");
     }
 }
@@ -66,16 +66,18 @@ fn a_machine_that_was_revoked_is_shown_the_list_that_says_so_and_gets_nothing() 
     let press = machine(&ca, Role::Node, "press");
     let weld = machine(&ca, Role::Node, "weld");
     ca.authority.revoke(&Revoke::Node(press.node()), ca.now).unwrap();
-    ca.pass(20 * DAY);
-    // One whose certificate was over by then.
+    ca.advance(20 * DAY);
+    // This certificate has already expired.
     ca.authority.revoke(&Revoke::Serial(weld.holder().serial.clone()), ca.now).unwrap();
-    ca.pass(200 * DAY);
+    ca.advance(200 * DAY);
     for machine in [&press, &weld] {
         let request = CertificateRequest::new();
-        let answer = ask_by(&ca, machine, &request, EXPORTER).unwrap();
+        let answer = renew_with(&ca, machine, &request, EXPORTER).unwrap();
         assert!(answer.certificates.is_empty());
-        let told = machine.trust().succeed(&answer.trust).unwrap();
-        assert!(machine.with_trust(told).check_validity(ca.now).unwrap_err().to_string().contains("revoked"));
+        let updated = machine.trust().succeed(&answer.trust).unwrap();
+        assert!(
+            machine.with_trust(updated).check_validity(ca.now).unwrap_err().to_string().contains("revoked")
+        );
         assert_eq!(ca.last_line()["event"], "renewal_refused");
     }
 }
@@ -85,19 +87,19 @@ fn a_second_holder_of_the_key_renews_only_the_successor_of_what_it_knows() {
     let mut ca = TestCa::new();
     let known = ["press", "weld", "paint"].map(|name| machine(&ca, Role::Node, name));
     let mut other = ca.copy();
-    ca.pass(DAY);
-    let [press, weld, paint] = known.map(|machine| ask(&ca, &machine).unwrap());
+    ca.advance(DAY);
+    let [press, weld, paint] = known.map(|machine| renew(&ca, &machine).unwrap());
     let stranger = machine(&ca, Role::Node, "lathe");
     ca.authority.revoke(&Revoke::Serial(weld.holder().serial.clone()), ca.now).unwrap();
     ca.authority.revoke(&Revoke::Node(paint.node()), ca.now).unwrap();
-    other.pass(20 * DAY);
+    other.advance(20 * DAY);
     other.authority.merge(&ca.authority.trust().unwrap(), other.now).unwrap();
 
-    ask(&other, &press).unwrap();
-    assert!(matches!(ask(&other, &press), Err(RenewRefusal::Unknown)), "it has a newer one");
-    assert!(matches!(ask(&other, &stranger), Err(RenewRefusal::Unknown)));
+    renew(&other, &press).unwrap();
+    assert!(matches!(renew(&other, &press), Err(RenewRefusal::Unknown)), "it has a newer one");
+    assert!(matches!(renew(&other, &stranger), Err(RenewRefusal::Unknown)));
     for revoked in [&weld, &paint] {
-        let answer = ask_by(&other, revoked, &CertificateRequest::new(), EXPORTER).unwrap();
+        let answer = renew_with(&other, revoked, &CertificateRequest::new(), EXPORTER).unwrap();
         assert!(answer.certificates.is_empty());
     }
 }
@@ -109,11 +111,11 @@ fn a_longer_limit_does_not_bring_back_a_certificate_whose_revocation_is_forgotte
     ca.authority = ca.reopened().with_lifetimes(lifetimes);
     let press = machine(&ca, Role::Node, "press");
     ca.authority.revoke(&Revoke::Serial(press.holder().serial.clone()), ca.now).unwrap();
-    ca.pass(20 * DAY);
-    // Any change forgets what is over.
+    ca.advance(20 * DAY);
+    // Any change prunes expired entries.
     machine(&ca, Role::Node, "weld");
     ca.authority = ca.reopened().with_lifetimes(Lifetimes::default());
-    assert!(matches!(ask(&ca, &press), Err(RenewRefusal::Unknown)));
+    assert!(matches!(renew(&ca, &press), Err(RenewRefusal::Unknown)));
 }
 
 #[test]
@@ -121,13 +123,13 @@ fn what_another_holder_revoked_stays_revoked_after_its_end() {
     let mut ca = TestCa::new();
     let press = machine(&ca, Role::Node, "press");
     let mut other = ca.copy();
-    // The first one is off while the other revokes, and meets it again after the holidays.
+    // The first host is offline during the revocation, and merges a month later.
     other.authority.revoke(&Revoke::Serial(press.holder().serial.clone()), other.now).unwrap();
-    ca.pass(30 * DAY);
-    other.pass(30 * DAY);
+    ca.advance(30 * DAY);
+    other.advance(30 * DAY);
     machine(&other, Role::Node, "weld");
     ca.authority.merge(&other.authority.trust().unwrap(), ca.now).unwrap();
-    let answer = ask_by(&ca, &press, &CertificateRequest::new(), EXPORTER).unwrap();
+    let answer = renew_with(&ca, &press, &CertificateRequest::new(), EXPORTER).unwrap();
     assert!(answer.certificates.is_empty());
 }
 
@@ -136,9 +138,9 @@ fn a_proof_is_good_for_one_connection_and_one_request() {
     let mut ca = TestCa::new();
     let press = machine(&ca, Role::Node, "press");
     let thief = machine(&ca, Role::Node, "thief");
-    ca.pass(20 * DAY);
+    ca.advance(20 * DAY);
     let request = CertificateRequest::new();
-    let relayed = ask_by(&ca, &press, &request, [8; 32]);
+    let relayed = renew_with(&ca, &press, &request, [8; 32]);
     assert!(matches!(relayed, Err(RenewRefusal::Unknown)));
     let good = request.renew_expired_params(&press, &EXPORTER).unwrap();
     let mut other_request = good.clone();
@@ -150,7 +152,7 @@ fn a_proof_is_good_for_one_connection_and_one_request() {
         assert!(matches!(refused, Err(RenewRefusal::Unknown)));
     }
     let cluster = TestCa::new();
-    assert!(matches!(ask(&cluster, &press), Err(RenewRefusal::Unknown)), "another cluster's");
+    assert!(matches!(renew(&cluster, &press), Err(RenewRefusal::Unknown)), "another cluster's");
     ca.authority.renew_expired(&good, &EXPORTER, FROM, ca.now).unwrap();
 }
 
@@ -158,21 +160,21 @@ fn a_proof_is_good_for_one_connection_and_one_request() {
 fn nobody_has_an_administrators_certificate_renewed() {
     let mut ca = TestCa::new();
     let anna = machine(&ca, Role::Admin, "anna");
-    ca.pass(DAY + Duration::from_secs(60));
-    assert!(matches!(ask(&ca, &anna), Err(RenewRefusal::Role(Role::Admin))));
-    ca.pass(2 * DAY);
+    ca.advance(DAY + Duration::from_secs(60));
+    assert!(matches!(renew(&ca, &anna), Err(RenewRefusal::Role(Role::Admin))));
+    ca.advance(2 * DAY);
     machine(&ca, Role::Node, "weld");
-    assert!(matches!(ask(&ca, &anna), Err(RenewRefusal::Unknown)));
+    assert!(matches!(renew(&ca, &anna), Err(RenewRefusal::Unknown)));
 }
 
 #[test]
 fn what_was_signed_by_a_clock_that_was_ahead_is_replaced_by_one_that_ends_earlier() {
     let mut ca = TestCa::new();
-    ca.pass(30 * DAY);
+    ca.advance(30 * DAY);
     let press = machine(&ca, Role::Node, "press");
     ca.now -= 30 * DAY;
     press.check_validity(ca.now).unwrap();
-    let renewed = ask(&ca, &press).unwrap();
+    let renewed = renew(&ca, &press).unwrap();
     assert!(renewed.not_after() < press.not_after() && renewed.not_before() < ca.now);
     assert!(Trust::own(&ca.authority.trust().unwrap()).unwrap().stamp().number != 0);
 }

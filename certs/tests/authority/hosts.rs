@@ -115,8 +115,8 @@ fn a_restored_ca_signs_no_list_until_it_resumes_and_then_keeps_later_revocations
     assert_eq!(Authority::hold(&restored.directory(), old.node(), restored.now).unwrap(), [weld.node()]);
     assert_eq!(restored.authority.tokens(restored.now).unwrap()[0].state, TokenState::Revoked);
 
-    // Old enough for a renewal to sign the list anew.
-    restored.pass(Duration::from_secs(8 * 24 * 3600));
+    // The list becomes old enough for a renewal to re-sign it.
+    restored.advance(Duration::from_secs(8 * 24 * 3600));
     let (ca, now, newest) = (&restored.authority, restored.now, live.authority.trust().unwrap());
     restored.renew(weld.holder()).unwrap();
     let token = TokenOrder { role: Role::Node, name: None, lifetime: TOKEN_LIFETIME };

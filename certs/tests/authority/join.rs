@@ -1,4 +1,4 @@
-//! One machine becomes a member, and nobody else does.
+//! Joining with a token, and renewal.
 
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PK
 use serde_bytes::{ByteArray, ByteBuf};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::test_ca::{EXPORTER, FROM, TestCa, ask, certificates, greedy_request, holder, key, request};
+use super::test_ca::{
+    EXPORTER, FROM, TestCa, certificates, greedy_request, holder, join_params, key, request,
+};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -21,7 +23,7 @@ fn whoever_asks_to_be_an_authority_gets_what_its_token_is_for() {
     let token = ca.token(Role::Node);
     let key = key();
     let csr = greedy_request(&key, &ca.authority.cluster().to_string());
-    let enrolled = ca.join(&ask(&token, Role::Node, &csr)).unwrap();
+    let enrolled = ca.join(&join_params(&token, Role::Node, &csr)).unwrap();
 
     let [leaf] = &certificates(&enrolled)[..] else { panic!("one certificate, outside a rotation") };
     let (_, read) = X509Certificate::from_der(leaf).unwrap();
@@ -43,8 +45,8 @@ fn whoever_asks_to_be_an_authority_gets_what_its_token_is_for() {
     let lifetime = CertificateSummary::of_der(leaf).unwrap().expires_in(ca.now).unwrap();
     assert!(13 * DAY < lifetime && lifetime <= 14 * DAY, "{lifetime:?}");
 
-    let diary = ca.diary();
-    let line = diary.iter().find(|line| line["event"] == "certificate_issued").unwrap();
+    let audit_log = ca.audit_log();
+    let line = audit_log.iter().find(|line| line["event"] == "certificate_issued").unwrap();
     assert_eq!((line["role"].as_str(), line["node"].as_str()), (Some("node"), Some(&*node.to_string())));
     let ignored = line["ignored"].to_string();
     assert!(ignored.contains("CA:true") && ignored.contains("/admin/"), "{ignored}");
@@ -70,24 +72,24 @@ fn requests_that_cannot_be_used_are_refused_and_leave_the_token_open() {
         Vec::new(),
     ];
     for csr in wrong {
-        let refused = ca.join(&ask(&token, Role::Node, &csr)).unwrap_err();
+        let refused = ca.join(&join_params(&token, Role::Node, &csr)).unwrap_err();
         assert!(matches!(refused, JoinRefusal::Request(_)), "{refused}");
         assert_eq!(ca.last_line()["event"], "token_refused");
     }
     let nameless = JoinParams {
         name: "a/b".to_owned(),
         proof: ByteArray::new(token.proof(&EXPORTER, Role::Node, "a/b", &request(&key()))),
-        ..ask(&token, Role::Node, &request(&key()))
+        ..join_params(&token, Role::Node, &request(&key()))
     };
     assert!(ca.join(&nameless).is_err());
-    ca.join(&ask(&token, Role::Node, &request(&key()))).unwrap();
+    ca.join(&join_params(&token, Role::Node, &request(&key()))).unwrap();
 }
 
 #[test]
 fn a_wrong_proof_is_refused_before_the_request_is_read() {
     let ca = TestCa::new();
     let token = ca.token(Role::Node);
-    let good = ask(&token, Role::Node, &request(&key()));
+    let good = join_params(&token, Role::Node, &request(&key()));
     let refused = |params: &JoinParams, exporter: &[u8; 32]| {
         let refused = ca.authority.join(params, exporter, FROM, ca.now).unwrap_err();
         assert!(matches!(refused, JoinRefusal::Unknown), "{refused}");
@@ -103,14 +105,14 @@ fn a_wrong_proof_is_refused_before_the_request_is_read() {
         refused(&id, &EXPORTER);
         refused(&proof, &EXPORTER);
         refused(&good, &exporter);
-        // Were the request read first, this would be refused for the request.
+        // If the CSR were parsed first, this would be rejected as an invalid request.
         refused(&JoinParams { csr: ByteBuf::from(vec![bit; 10]), ..good.clone() }, &EXPORTER);
     }
     refused(&JoinParams { role: Role::Gateway, ..good.clone() }, &EXPORTER);
     refused(&JoinParams { name: "press".to_owned(), ..good.clone() }, &EXPORTER);
-    // Of another authority: the right shape and another secret.
+    // Another CA's token is well-formed, but has a different secret.
     let stranger = TestCa::new().token(Role::Node);
-    refused(&JoinParams { token: good.token, ..ask(&stranger, Role::Node, &good.csr) }, &EXPORTER);
+    refused(&JoinParams { token: good.token, ..join_params(&stranger, Role::Node, &good.csr) }, &EXPORTER);
     let line = ca.last_line();
     assert_eq!((line["event"].as_str(), line["from"].as_str()), (Some("token_refused"), Some(FROM)));
     assert!(line["reason"].as_str().unwrap().contains("proof"), "{line}");
@@ -122,19 +124,19 @@ fn a_token_is_good_once_for_one_role_and_in_time() {
     let mut ca = TestCa::new();
     let late = ca.token(Role::Node);
     let used = ca.token(Role::Node);
-    let other = ask(&used, Role::Admin, &request(&key()));
+    let other = join_params(&used, Role::Admin, &request(&key()));
     assert!(matches!(ca.join(&other), Err(JoinRefusal::OtherRole(Role::Node))));
-    ca.join(&ask(&used, Role::Node, &request(&key()))).unwrap();
-    let again = ask(&used, Role::Node, &request(&key()));
+    ca.join(&join_params(&used, Role::Node, &request(&key()))).unwrap();
+    let again = join_params(&used, Role::Node, &request(&key()));
     assert!(matches!(ca.join(&again), Err(JoinRefusal::Used)));
     assert!(ca.last_line()["reason"].as_str().unwrap().contains("used"));
 
-    ca.pass(TOKEN_LIFETIME);
-    assert!(matches!(ca.join(&ask(&late, Role::Node, &request(&key()))), Err(JoinRefusal::Expired)));
+    ca.advance(TOKEN_LIFETIME);
+    assert!(matches!(ca.join(&join_params(&late, Role::Node, &request(&key()))), Err(JoinRefusal::Expired)));
     assert!(matches!(ca.join(&again), Err(JoinRefusal::Used)), "used stays used");
     let states: Vec<_> = ca.authority.tokens(ca.now).unwrap().iter().map(|row| row.state).collect();
     assert_eq!(states, [TokenState::Used, TokenState::Expired]);
-    ca.pass(DAY);
+    ca.advance(DAY);
     assert!(ca.authority.tokens(ca.now).unwrap().is_empty());
 }
 
@@ -142,9 +144,9 @@ fn a_token_is_good_once_for_one_role_and_in_time() {
 fn a_used_token_is_used_up_whatever_the_request_is_like() {
     let ca = TestCa::new();
     let token = ca.token(Role::Node);
-    ca.join(&ask(&token, Role::Node, &request(&key()))).unwrap();
+    ca.join(&join_params(&token, Role::Node, &request(&key()))).unwrap();
     for csr in [b"".to_vec(), vec![0x30; CSR_BYTES_MAX + 1]] {
-        assert!(matches!(ca.join(&ask(&token, Role::Node, &csr)), Err(JoinRefusal::Used)));
+        assert!(matches!(ca.join(&join_params(&token, Role::Node, &csr)), Err(JoinRefusal::Used)));
     }
 }
 
@@ -152,17 +154,17 @@ fn a_used_token_is_used_up_whatever_the_request_is_like() {
 fn a_stranger_cannot_push_out_of_the_diary_what_it_tells_of_others() {
     let mut ca = TestCa::new();
     let expired = ca.token(Role::Node);
-    ca.pass(TOKEN_LIFETIME);
-    let guess = ask(&TestCa::new().token(Role::Node), Role::Node, b"");
-    let lines = ca.diary().len();
+    ca.advance(TOKEN_LIFETIME);
+    let guess = join_params(&TestCa::new().token(Role::Node), Role::Node, b"");
+    let lines = ca.audit_log().len();
     for _ in 0..100 {
         ca.join(&guess).unwrap_err();
     }
-    assert_eq!(ca.diary().len() - lines, 60);
-    // That a real token was tried is told all the same.
-    ca.join(&ask(&expired, Role::Node, b"")).unwrap_err();
+    assert_eq!(ca.audit_log().len() - lines, 60);
+    // An attempt with a real token is still audited.
+    ca.join(&join_params(&expired, Role::Node, b"")).unwrap_err();
     assert!(ca.last_line()["reason"].as_str().unwrap().contains("expired"));
-    ca.pass(Duration::from_secs(3600));
+    ca.advance(Duration::from_secs(3600));
     ca.join(&guess).unwrap_err();
     assert_eq!(ca.last_line()["left_out"], 40);
 }
@@ -172,17 +174,18 @@ fn an_answer_that_was_lost_is_given_again_to_the_same_key_alone() {
     let mut ca = TestCa::new();
     let token = ca.token(Role::Gateway);
     let key = key();
-    let first = ca.join(&ask(&token, Role::Gateway, &request(&key))).unwrap();
+    let first = ca.join(&join_params(&token, Role::Gateway, &request(&key))).unwrap();
     let issued = ca.authority.issued().unwrap().len();
-    // A signature is never the same twice: it is the key that counts.
-    let again = ca.reopened().join(&ask(&token, Role::Gateway, &request(&key)), &EXPORTER, FROM, ca.now);
+    // The new CSR has a different signature, so the retry is recognised by its key.
+    let again =
+        ca.reopened().join(&join_params(&token, Role::Gateway, &request(&key)), &EXPORTER, FROM, ca.now);
     assert_eq!(again.unwrap().certificates, first.certificates);
     assert_eq!(ca.authority.issued().unwrap().len(), issued, "nothing new was issued");
     assert_eq!(ca.last_line()["event"], "token_answered_again");
     ca.authority.revoke(&Revoke::Node(holder(&first).node), ca.now).unwrap();
-    assert!(matches!(ca.join(&ask(&token, Role::Gateway, &request(&key))), Err(JoinRefusal::Used)));
-    ca.pass(TOKEN_LIFETIME);
-    assert!(ca.join(&ask(&token, Role::Gateway, &request(&key))).is_err());
+    assert!(matches!(ca.join(&join_params(&token, Role::Gateway, &request(&key))), Err(JoinRefusal::Used)));
+    ca.advance(TOKEN_LIFETIME);
+    assert!(ca.join(&join_params(&token, Role::Gateway, &request(&key))).is_err());
 }
 
 #[test]
@@ -194,7 +197,7 @@ fn tokens_outlive_a_restart_and_their_secret_is_not_on_the_disk() {
     let row = reopened.tokens(ca.now).unwrap().remove(0);
     assert_eq!((row.id, row.state, row.used_by), (token.id(), TokenState::Open, None));
     let enrolled =
-        reopened.join(&ask(&token, Role::Node, &request(&key())), &EXPORTER, FROM, ca.now).unwrap();
+        reopened.join(&join_params(&token, Role::Node, &request(&key())), &EXPORTER, FROM, ca.now).unwrap();
     assert_eq!(holder(&enrolled).name, "press", "a name in the token outranks the joiner's");
     assert_eq!(ca.authority.tokens(ca.now).unwrap()[0].used_by, Some(holder(&enrolled).node));
 
@@ -211,7 +214,7 @@ fn a_token_that_was_taken_back_opens_nothing() {
     assert!(ca.authority.revoke_token(token.id(), ca.now).unwrap());
     assert!(!ca.authority.revoke_token(token.id(), ca.now).unwrap());
     assert!(!ca.authority.revoke_token(TokenId([0; 8]), ca.now).unwrap());
-    assert!(matches!(ca.join(&ask(&token, Role::Client, &request(&key()))), Err(JoinRefusal::Used)));
+    assert!(matches!(ca.join(&join_params(&token, Role::Client, &request(&key()))), Err(JoinRefusal::Used)));
 }
 
 #[test]
@@ -233,7 +236,7 @@ fn there_are_tokens_that_nobody_makes() {
 fn a_renewed_certificate_is_the_same_members() {
     let mut ca = TestCa::new();
     let press = ca.member(Role::Node, "press");
-    ca.pass(7 * DAY);
+    ca.advance(7 * DAY);
     let renewed = holder(&ca.renew(&press).unwrap());
     assert_eq!((renewed.node, renewed.role, &renewed.name), (press.node, press.role, &press.name));
     assert!(press.not_after < renewed.not_after && press.serial != renewed.serial);
@@ -267,22 +270,22 @@ fn revoked_ones_and_admins_are_not_renewed() {
 fn what_a_node_had_when_one_of_its_certificates_was_revoked_is_not_renewed() {
     let mut ca = TestCa::new();
     let first = ca.member(Role::Node, "press");
-    ca.pass(6 * DAY);
+    ca.advance(6 * DAY);
     let stolen = holder(&ca.renew(&first).unwrap());
-    // The thief is fast.
+    // The thief renews before the revocation.
     let of_thief = holder(&ca.renew(&stolen).unwrap());
     ca.authority.revoke(&Revoke::Serial(stolen.serial.clone()), ca.now).unwrap();
     assert!(matches!(ca.renew(&stolen), Err(RenewRefusal::Revoked)));
     for kept in [&first, &of_thief] {
         assert!(matches!(ca.renew(kept), Err(RenewRefusal::InDoubt)));
     }
-    // What a person had signed since then is the node's own again.
-    ca.pass(Duration::from_secs(60));
+    // A certificate that an operator signs after the revocation can be renewed.
+    ca.advance(Duration::from_secs(60));
     let subject = Subject { role: Role::Node, node: first.node, name: first.name.clone() };
     let signed = holder(&ca.authority.sign(&request(&key()), &subject, ca.now).unwrap());
     ca.renew(&signed).unwrap();
     ca.renew(&ca.member(Role::Node, "weld")).unwrap();
-    ca.pass(14 * DAY);
+    ca.advance(14 * DAY);
     assert!(ca.renew(&signed).is_ok(), "and nothing is held against it for ever");
 }
 
@@ -294,7 +297,7 @@ fn a_node_that_asks_for_certificates_without_end_gets_some_and_can_be_revoked() 
     assert_eq!(renewed, 31, "with the first one 32 in a day");
     assert!(matches!(ca.renew(&press), Err(RenewRefusal::TooOften { .. })));
     ca.renew(&ca.member(Role::Node, "weld")).unwrap();
-    ca.pass(DAY);
+    ca.advance(DAY);
     ca.renew(&press).unwrap();
     assert_eq!(ca.authority.revoke(&Revoke::Node(press.node), ca.now).unwrap().len(), 33);
 }

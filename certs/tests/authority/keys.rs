@@ -1,4 +1,4 @@
-//! API keys: made here, told to every gateway, and taken back.
+//! Creation, distribution and revocation of API keys.
 
 use std::{fs, time::Duration};
 
@@ -19,14 +19,13 @@ fn order(name: &str) -> ApiKeyOrder {
     }
 }
 
-/// What a member goes by that has this list, and never had another.
-fn told_by(ca: &TestCa) -> Trust {
+/// The CA's current trust list, as loaded by a member that had no earlier one.
+fn published_trust(ca: &TestCa) -> Trust {
     Trust::own(&ca.authority.trust().unwrap()).unwrap()
 }
 
-/// The keys in it.
-fn told(ca: &TestCa) -> Vec<lineside_wire::ApiKey> {
-    told_by(ca).keys().to_vec()
+fn published_keys(ca: &TestCa) -> Vec<lineside_wire::ApiKey> {
+    published_trust(ca).keys().to_vec()
 }
 
 #[test]
@@ -38,7 +37,7 @@ fn a_key_is_told_to_every_gateway_without_its_secret_and_gone_when_it_is_taken_b
     assert_eq!((line["event"].as_str(), line["name"].as_str()), (Some("api_key_created"), Some("press-7")));
     assert_eq!(line["key"], key.id().to_string());
     assert_eq!(line["trust"], before + 1);
-    let known = told(&ca);
+    let known = published_keys(&ca);
     let read: WholeApiKey = key.to_string().parse().unwrap();
     assert!(known.len() == 1 && read.is(&known[0]) && known[0].may_use("defect-v2"));
     assert!(!known[0].may_use("weld") && known[0].rate == Some(5));
@@ -50,7 +49,7 @@ fn a_key_is_told_to_every_gateway_without_its_secret_and_gone_when_it_is_taken_b
 
     let row = ca.reopened().revoke_key(key.id(), ca.now).unwrap().unwrap();
     assert_eq!((row.name.as_str(), row.state), ("press-7", ApiKeyState::Revoked));
-    assert!(told(&ca).is_empty() && ca.list().number == before + 2);
+    assert!(published_keys(&ca).is_empty() && ca.list().number == before + 2);
     assert_eq!(ca.last_line()["event"], "api_key_revoked");
     assert_eq!(ca.authority.revoke_key(key.id(), ca.now).unwrap(), None);
     assert_eq!(ca.list().number, before + 2, "nothing to tell");
@@ -108,7 +107,7 @@ fn a_key_of_an_encrypted_authority_needs_its_passphrase() {
     assert!(matches!(Authority::load(&ca.directory()), Err(AuthorityError::Locked(_))));
     let unlocked = Authority::unlock(&ca.directory(), "correct horse").unwrap();
     unlocked.create_key(&order("press-7"), ca.now).unwrap();
-    assert_eq!(told(&ca).len(), 1);
+    assert_eq!(published_keys(&ca).len(), 1);
 }
 
 #[test]
@@ -122,18 +121,18 @@ fn a_copy_that_made_changes_alone_does_not_bring_a_key_back_once_it_hears_of_it(
     ca.authority.revoke_key(gone.id(), ca.now).unwrap();
     let member = member.succeed(&ca.authority.trust().unwrap()).unwrap();
     assert!(member.keys().is_empty());
-    // The copy is put back, and counts on: its list is newer by its number.
+    // The stale copy publishes until its list has the higher number.
     for _ in 0..3 {
         elsewhere.authority.create_key(&kept, ca.now).unwrap();
     }
-    let told = member.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
-    assert!(told.keys().iter().all(|key| key.name == "kept") && told.lacks_revocations());
-    // Whoever starts with that list knows no better, until the copy is told of the one before.
-    assert!(told_by(&elsewhere).keys().iter().any(|key| key.name == "gone"));
+    let stale = member.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
+    assert!(stale.keys().iter().all(|key| key.name == "kept") && stale.lacks_revocations());
+    // A member that starts with that list accepts the revoked key, until the copy merges the earlier list.
+    assert!(published_trust(&elsewhere).keys().iter().any(|key| key.name == "gone"));
     elsewhere.authority.merge(member.signed().unwrap(), ca.now).unwrap();
-    let mended = told.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
-    assert!(!mended.lacks_revocations() && mended.keys().len() == 3);
-    assert!(told_by(&elsewhere).keys().iter().all(|key| key.name == "kept"));
+    let repaired = stale.succeed(&elsewhere.authority.trust().unwrap()).unwrap();
+    assert!(!repaired.lacks_revocations() && repaired.keys().len() == 3);
+    assert!(published_trust(&elsewhere).keys().iter().all(|key| key.name == "kept"));
 }
 
 #[test]
@@ -153,5 +152,5 @@ fn two_machines_with_the_key_come_to_one_list_of_keys() {
         copy.merge(&ca.authority.trust().unwrap(), ca.now).unwrap();
     }
     assert_eq!(ca.authority.trust().unwrap(), copy.trust().unwrap());
-    assert_eq!(told(&ca).iter().map(|key| key.name.as_str()).collect::<Vec<_>>(), ["of the copy"]);
+    assert_eq!(published_keys(&ca).iter().map(|key| key.name.as_str()).collect::<Vec<_>>(), ["of the copy"]);
 }

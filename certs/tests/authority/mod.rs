@@ -1,4 +1,4 @@
-//! What the authority does for whom, and what it never does.
+//! Tests of the CA's operations, and of the requests that it rejects.
 
 mod disk;
 mod expired;

@@ -1,4 +1,4 @@
-//! One authority takes the place of another, and nobody is cut off.
+//! CA rotation, which must not lock out any member.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use webpki::{
     UnknownStatusPolicy, anchor_from_trusted_cert,
 };
 
-use super::test_ca::{TestCa, ask, certificates, chain, holder, key, request};
+use super::test_ca::{TestCa, certificates, chain, holder, join_params, key, request};
 
-/// As a member with this list verifies another one's certificates.
+/// Verifies a chain as a member with this trust list would.
 fn verify(chain: &[CertificateDer<'_>], list: &TrustList, ca: &TestCa) -> Result<(), webpki::Error> {
     let roots: Vec<_> =
         list.authorities.iter().map(|one| CertificateDer::from(one.certificate.to_vec())).collect();
@@ -26,7 +26,7 @@ fn verify(chain: &[CertificateDer<'_>], list: &TrustList, ca: &TestCa) -> Result
         .map(|one| OwnedCertRevocationList::from_der(&one.crl).unwrap().into())
         .collect();
     let crls: Vec<&webpki::CertRevocationList<'_>> = crls.iter().collect();
-    // Of a generation that a member does not know yet it has no list, either.
+    // A member has no CRL for a generation that it does not know yet.
     let revocation = RevocationOptionsBuilder::new(&crls)
         .unwrap()
         .with_status_policy(UnknownStatusPolicy::Allow)
@@ -73,7 +73,7 @@ fn members_of_both_generations_meet_while_a_rotation_runs() {
     );
     assert_eq!(peer_identity(&new_chain).unwrap().generation, 2);
 
-    // Both sign the list: who knows the old one only takes it, too.
+    // Both generations sign the list, so a member that trusts only the old one accepts it.
     let before = Trust::own(old.trust.as_ref().unwrap()).unwrap();
     let after = before.succeed(&ca.authority.trust().unwrap()).unwrap();
     assert_eq!(
@@ -128,10 +128,10 @@ fn a_rotation_is_over_when_it_is_finished_and_the_old_key_is_gone() {
     assert!(!ca.file("ca-g1.key").exists());
     let after = overlap.succeed(&ca.authority.trust().unwrap()).unwrap();
     assert_eq!(after.judge(&press), TrustDecision::Trusted);
-    assert!(matches!(ca.join(&ask(&token, Role::Node, &request(&key()))), Err(JoinRefusal::Used)));
+    assert!(matches!(ca.join(&join_params(&token, Role::Node, &request(&key()))), Err(JoinRefusal::Used)));
     let states: Vec<_> = ca.authority.tokens(ca.now).unwrap().iter().map(|row| row.state).collect();
     assert_eq!(states, [TokenState::Open, TokenState::Revoked]);
-    let enrolled = ca.join(&ask(&fresh, Role::Node, &request(&key()))).unwrap();
+    let enrolled = ca.join(&join_params(&fresh, Role::Node, &request(&key()))).unwrap();
     assert_eq!(certificates(&enrolled).len(), 1);
     verify(&certificates(&enrolled), &ca.list(), &ca).unwrap();
     assert!(ca.reopened().is_current());
@@ -140,17 +140,17 @@ fn a_rotation_is_over_when_it_is_finished_and_the_old_key_is_gone() {
 #[test]
 fn another_process_follows_a_rotation() {
     let ca = TestCa::new();
-    let desk = ca.reopened();
-    let version = desk.disk_version();
+    let other_process = ca.reopened();
+    let version = other_process.disk_version();
     ca.authority.rotation_start(ca.now).unwrap();
-    assert_ne!(desk.disk_version(), version);
-    desk.trust().unwrap();
-    assert_eq!(desk.fingerprint(), ca.authority.fingerprint());
-    let issued = desk.issue(&Subject::new(Role::Node, "weld"), ca.now).unwrap();
+    assert_ne!(other_process.disk_version(), version);
+    other_process.trust().unwrap();
+    assert_eq!(other_process.fingerprint(), ca.authority.fingerprint());
+    let issued = other_process.issue(&Subject::new(Role::Node, "weld"), ca.now).unwrap();
     assert_eq!(chain(&issued.certificate).len(), 2);
-    desk.join_certificates(Subject::new(Role::Node, "weld").node, ca.now).unwrap();
+    other_process.join_certificates(Subject::new(Role::Node, "weld").node, ca.now).unwrap();
     ca.authority.rotation_finish(ca.now).unwrap();
-    let issued = desk.issue(&Subject::new(Role::Node, "drill"), ca.now).unwrap();
+    let issued = other_process.issue(&Subject::new(Role::Node, "drill"), ca.now).unwrap();
     assert_eq!((chain(&issued.certificate).len(), chain(&issued.authority).len()), (1, 1));
 }
 
@@ -159,14 +159,14 @@ fn a_copy_that_a_rotation_left_behind_says_so_and_signs_nothing() {
     let ca = TestCa::new();
     let copy = ca.copy();
     ca.authority.rotation_start(ca.now).unwrap();
-    let told: SignedTrust = ca.authority.trust().unwrap();
+    let published: SignedTrust = ca.authority.trust().unwrap();
     assert!(copy.authority.is_current());
-    assert!(copy.authority.merge(&told, copy.now).unwrap());
+    assert!(copy.authority.merge(&published, copy.now).unwrap());
     assert!(!copy.authority.is_current() && !copy.reopened().is_current());
-    assert_eq!(copy.authority.trust().unwrap(), told);
+    assert_eq!(copy.authority.trust().unwrap(), published);
     let refused = copy.authority.issue(&Subject::new(Role::Node, "weld"), copy.now);
     assert!(matches!(refused, Err(AuthorityError::LeftBehind { issuing: 2 })));
-    // What it had revoked before it heard of the rotation is not lost.
+    // A revocation that the copy made before merging the rotation is preserved.
     let late = TestCa::new();
     let behind = late.copy();
     let press = behind.member(Role::Node, "press");

@@ -1,4 +1,4 @@
-//! An authority in a directory of its own, and those who ask it for something.
+//! A CA in a temporary directory, and helpers that build requests for it.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use rustls_pki_types::CertificateDer;
 use serde_bytes::{ByteArray, ByteBuf};
 use tempfile::TempDir;
 
-/// What TLS would give both sides of one connection.
+/// Stands in for a connection's TLS exporter value.
 pub(crate) const EXPORTER: [u8; 32] = [7; 32];
 pub(crate) const FROM: &str = "192.0.2.7:40000";
 
@@ -35,7 +35,7 @@ impl TestCa {
         Self { home, authority, now }
     }
 
-    /// A whole copy of the directory on another machine.
+    /// Copies the CA's directory, as for a second CA host.
     pub(crate) fn copy(&self) -> Self {
         let home = tempfile::tempdir().unwrap();
         let to = home.path().join("ca");
@@ -56,12 +56,12 @@ impl TestCa {
         self.directory().join(name)
     }
 
-    /// Another process on the same directory.
+    /// Loads the CA again, as another process would.
     pub(crate) fn reopened(&self) -> Authority {
         Authority::load(&self.directory()).unwrap()
     }
 
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance(&mut self, time: Duration) {
         self.now += time;
     }
 
@@ -88,14 +88,14 @@ impl TestCa {
         list(&self.authority.trust().unwrap())
     }
 
-    /// The events of the diary, oldest first.
-    pub(crate) fn diary(&self) -> Vec<serde_json::Value> {
+    /// The entries of the audit log, oldest first.
+    pub(crate) fn audit_log(&self) -> Vec<serde_json::Value> {
         let text = fs::read_to_string(self.file("audit.jsonl")).unwrap();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     pub(crate) fn last_line(&self) -> serde_json::Value {
-        self.diary().pop().unwrap()
+        self.audit_log().pop().unwrap()
     }
 }
 
@@ -103,12 +103,12 @@ pub(crate) fn key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
-/// A request that asks for nothing but a certificate.
+/// Builds a CSR without extensions.
 pub(crate) fn request(key: &KeyPair) -> Vec<u8> {
     CertificateParams::default().serialize_request(key).unwrap().der().to_vec()
 }
 
-/// A request that asks for everything.
+/// Builds a CSR that requests CA privileges, extra roles and a long lifetime.
 pub(crate) fn greedy_request(key: &KeyPair, cluster: &str) -> Vec<u8> {
     let mut params = CertificateParams::new(["member.example".to_owned()]).unwrap();
     for role in ["admin", "node"] {
@@ -121,8 +121,7 @@ pub(crate) fn greedy_request(key: &KeyPair, cluster: &str) -> Vec<u8> {
     params.serialize_request(key).unwrap().der().to_vec()
 }
 
-/// What the holder of a token sends.
-pub(crate) fn ask(token: &Token, role: Role, csr: &[u8]) -> JoinParams {
+pub(crate) fn join_params(token: &Token, role: Role, csr: &[u8]) -> JoinParams {
     let name = "weld";
     JoinParams {
         token: ByteArray::new(token.id().0),

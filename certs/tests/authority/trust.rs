@@ -1,4 +1,4 @@
-//! What was taken back, and how two holders of one key agree on it.
+//! Revocations, and their merging between two CA hosts.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ fn there_is_a_list_from_the_beginning_and_each_revocation_makes_a_newer_one() {
     assert_eq!(third.judge(&super::test_ca::holder(&renewed)), TrustDecision::Revoked);
     assert!(matches!(third.succeed(&ca.authority.trust().unwrap()), Err(TrustError::SameNumber(3))));
     assert!(matches!(third.succeed(second.signed().unwrap()), Err(TrustError::Older { .. })));
-    let events: Vec<_> = ca.diary().iter().map(|line| line["event"].to_string()).collect();
+    let events: Vec<_> = ca.audit_log().iter().map(|line| line["event"].to_string()).collect();
     assert!(events.iter().any(|event| event.contains("node_revoked")), "{events:?}");
 }
 
@@ -71,8 +71,8 @@ fn what_is_over_leaves_the_list_and_a_revoked_node_never_does() {
     let press = ca.member(Role::Node, "press");
     ca.authority.revoke(&Revoke::Node(press.node), ca.now).unwrap();
     assert!(crl_has(&ca, 0, &press.serial));
-    ca.pass(15 * DAY + Duration::from_secs(60));
-    // Issuing is an occasion to sign the list anew: it has grown old.
+    ca.advance(15 * DAY + Duration::from_secs(60));
+    // Issuing a certificate re-signs a list of this age.
     let number = ca.list().number;
     let weld = ca.member(Role::Node, "weld");
     ca.authority.revoke(&Revoke::Node(weld.node), ca.now).unwrap();
@@ -81,8 +81,8 @@ fn what_is_over_leaves_the_list_and_a_revoked_node_never_does() {
     assert_eq!(trust(&ca).judge(&press), TrustDecision::Revoked);
 }
 
-/// Lets each holder see what the other published, until neither has anything new to say.
-fn talk(left: &TestCa, right: &TestCa) {
+/// Merges each host's list into the other, until neither changes.
+fn converge(left: &TestCa, right: &TestCa) {
     for _ in 0..6 {
         let of_left = left.authority.trust().unwrap();
         let of_right = right.authority.trust().unwrap();
@@ -105,7 +105,7 @@ fn two_holders_of_one_key_come_to_one_list() {
     left.authority.revoke(&Revoke::Node(press.node), left.now).unwrap();
     right.authority.revoke(&Revoke::Serial(weld.serial.clone()), right.now).unwrap();
     assert_eq!(left.list().number, right.list().number);
-    talk(&left, &right);
+    converge(&left, &right);
     for ca in [&left, &right] {
         assert_eq!(
             (trust(ca).judge(&press), trust(ca).judge(&weld)),
@@ -113,10 +113,10 @@ fn two_holders_of_one_key_come_to_one_list() {
         );
         assert!(crl_has(ca, 0, &press.serial) && crl_has(ca, 0, &weld.serial));
     }
-    // What one holder issued and the other one never saw.
+    // One host revokes a certificate that only the other has a record of.
     let drill = left.member(Role::Node, "drill");
     right.authority.revoke(&Revoke::Serial(drill.serial.clone()), right.now).unwrap();
-    talk(&left, &right);
+    converge(&left, &right);
     assert!(left.authority.issued().unwrap()[0].revoked.is_some());
     assert!(left.renew(&drill).is_err());
 }
@@ -130,7 +130,7 @@ fn of_two_lists_that_say_the_same_one_wins() {
         ca.authority.revoke(&Revoke::Node(press.node), ca.now).unwrap();
     }
     assert_ne!(left.authority.trust().unwrap(), right.authority.trust().unwrap(), "signatures differ");
-    talk(&left, &right);
+    converge(&left, &right);
 }
 
 #[test]

@@ -1,8 +1,7 @@
-//! API keys: made and taken back here, known to every gateway by the trust list.
+//! The registry's API keys, which the trust list distributes to gateways.
 //!
-//! A key is in force until a day after its time is over; then lists leave it out, and it is only remembered. One that was
-//! taken back is named in lists for as long as it would have been in force, so that a copy of the authority that was kept
-//! for a while does not bring it back.
+//! A key stays in trust lists until a day after it expires, and then only in the registry. A revocation is listed for
+//! as long as the key would have been, so that a stale copy of the CA cannot reinstate the key.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -17,7 +16,7 @@ use crate::{
     encoding::hex,
 };
 
-/// A key as it is remembered.
+/// A stored API key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry {
@@ -28,33 +27,32 @@ pub(super) struct Entry {
     name: String,
     models: Vec<String>,
     methods: Vec<String>,
-    /// In seconds since 1970; `None` where another holder of the authority's key made it.
+    /// The creation time in seconds since 1970, or `None` if another CA host created the key.
     created: Option<u64>,
     expires: Option<u64>,
     rate: Option<u32>,
     burst: Option<u32>,
 }
 
-/// A key that was taken back.
+/// A revoked API key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Gone {
+pub(super) struct RevokedEntry {
     #[serde(with = "hex")]
     id: [u8; 8],
     at: u64,
     ends: Option<u64>,
-    /// What is known of it here.
+    /// The key's details, if this host has them.
     entry: Option<Entry>,
 }
 
-/// There are as many keys as there may be.
+/// The API keys have reached their limit in number or size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::authority) struct NoRoomForKey;
+pub(in crate::authority) struct TooManyKeys;
 
-/// What a list says of keys.
+/// The live and revoked API keys of a trust list, by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::authority) struct KeysOfList {
-    /// In the order of their ids.
+pub(in crate::authority) struct ListedKeys {
     pub(in crate::authority) live: BTreeMap<[u8; 8], ApiKey>,
     pub(in crate::authority) revoked: BTreeMap<[u8; 8], RevokedApiKey>,
 }
@@ -84,36 +82,32 @@ impl Entry {
     }
 }
 
-impl Gone {
-    const fn told(&self) -> RevokedApiKey {
+impl RevokedEntry {
+    const fn to_wire(&self) -> RevokedApiKey {
         RevokedApiKey { at: self.at, id: ByteArray::new(self.id), ends: self.ends }
     }
 }
 
-/// Whether something that ends then is over for so long that no list names it.
+/// Returns whether the expiry time `ends` is so far in the past that trust lists omit the entry.
 fn is_past(ends: Option<u64>, now: u64) -> bool {
     ends.is_some_and(|ends| ends.saturating_add(DAY) <= now)
 }
 
-/// Most bytes that the members of a key have in a list beside its name and patterns.
+/// The maximum encoded size of a key in bytes, excluding its name and patterns.
 const KEY_BYTES: usize = 120;
 
-/// Most bytes that a text has there beside itself.
+/// The maximum encoding overhead of a string, in bytes.
 const TEXT_BYTES: usize = 2;
 
-/// Bytes of a key in a list, at most.
+/// Returns an upper bound for a key's encoded size in a trust list.
 fn bytes_of(name: &str, models: &[String], methods: &[String]) -> usize {
     let patterns: usize = models.iter().chain(methods).map(|pattern| pattern.len() + TEXT_BYTES).sum();
     KEY_BYTES + name.len() + patterns
 }
 
 impl Registry {
-    /// Adds a key. When all places are taken, those whose time is over make room.
-    pub(in crate::authority) fn add_key(
-        &mut self,
-        key: &ApiKey,
-        now: SystemTime,
-    ) -> Result<(), NoRoomForKey> {
+    /// Adds a key. At the limit, expired keys are evicted first.
+    pub(in crate::authority) fn add_key(&mut self, key: &ApiKey, now: SystemTime) -> Result<(), TooManyKeys> {
         let now = seconds(now);
         let mut keys = self.keys.clone();
         keys.push(Entry::new(key, Some(now)));
@@ -124,95 +118,99 @@ impl Registry {
         if keys.len() <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX {
             self.keys = keys;
         } else {
-            return Err(NoRoomForKey);
+            return Err(TooManyKeys);
         }
         Ok(())
     }
 
-    /// Takes a key back, or removes one whose time is over; `None` when there is none with this id.
+    /// Revokes a key, or removes an expired one. Returns `None` if no key has this id.
     pub(in crate::authority) fn revoke_key(&mut self, id: ApiKeyId, now: SystemTime) -> Option<ApiKeyRow> {
         let at = self.keys.iter().position(|entry| entry.id == id.0)?;
         let entry = self.keys.remove(at);
         let row = entry.row(ApiKeyState::Revoked);
         let id = entry.id;
         let ends = entry.expires;
-        self.revoked_keys.push(Gone { id, at: seconds(now), ends, entry: Some(entry) });
-        self.forget_revoked_keys(seconds(now));
+        self.revoked_keys.push(RevokedEntry { id, at: seconds(now), ends, entry: Some(entry) });
+        self.prune_revoked_keys(seconds(now));
         Some(row)
     }
 
-    /// The keys that are known, newest first, and those that were taken back within a day.
+    /// Lists the keys, newest first, followed by those revoked within the last day.
     pub(in crate::authority) fn key_rows(&self, now: SystemTime) -> Vec<ApiKeyRow> {
         let now = seconds(now);
         let live = self.keys.iter().rev().map(|entry| {
-            let is_over = entry.expires.is_some_and(|expires| expires <= now);
-            entry.row(if is_over { ApiKeyState::Expired } else { ApiKeyState::Live })
+            let is_expired = entry.expires.is_some_and(|expires| expires <= now);
+            entry.row(if is_expired { ApiKeyState::Expired } else { ApiKeyState::Live })
         });
-        let gone = self.revoked_keys.iter().rev().filter(|gone| now < gone.at.saturating_add(DAY));
-        live.chain(gone.filter_map(|gone| Some(gone.entry.as_ref()?.row(ApiKeyState::Revoked)))).collect()
+        let revoked =
+            self.revoked_keys.iter().rev().filter(|revocation| now < revocation.at.saturating_add(DAY));
+        live.chain(
+            revoked.filter_map(|revocation| Some(revocation.entry.as_ref()?.row(ApiKeyState::Revoked))),
+        )
+        .collect()
     }
 
-    /// What the next list says of keys.
-    pub(super) fn keys_of_list(&self, now: u64) -> KeysOfList {
+    /// Returns the keys for the next trust list.
+    pub(super) fn listed_keys(&self, now: u64) -> ListedKeys {
         let live = self.keys.iter().filter(|entry| !is_past(entry.expires, now));
-        let revoked = self.revoked_keys.iter().filter(|gone| !is_past(gone.ends, now));
-        KeysOfList {
+        let revoked = self.revoked_keys.iter().filter(|revocation| !is_past(revocation.ends, now));
+        ListedKeys {
             live: live.map(|entry| (entry.id, entry.key())).collect(),
-            revoked: revoked.map(|gone| (gone.id, gone.told())).collect(),
+            revoked: revoked.map(|revocation| (revocation.id, revocation.to_wire())).collect(),
         }
     }
 
-    /// Takes in the keys of another holder's list: those of both stay, and what either took back is gone.
+    /// Merges the keys of another CA host's list. The result is the union, without the keys that either host revoked.
     ///
-    /// Where they are too many together, those with the lowest ids stay. It is no better choice than any other, but both
-    /// holders come to the same, and the revocations in the list do not wait for somebody to make room.
-    pub(super) fn add_keys(&mut self, seen: &KeysOfList, now: u64) {
-        for (id, revoked) in &seen.revoked {
-            if is_past(revoked.ends, now) || self.revoked_keys.iter().any(|gone| gone.id == *id) {
+    /// If the union exceeds the limits, the lowest ids are kept. That is arbitrary, but both hosts reach the same
+    /// result, and the list's revocations are not delayed until an operator frees space.
+    pub(super) fn add_keys(&mut self, remote: &ListedKeys, now: u64) {
+        for (id, revoked) in &remote.revoked {
+            if is_past(revoked.ends, now) || self.revoked_keys.iter().any(|revocation| revocation.id == *id) {
                 continue;
             }
             let entry = self.keys.iter().find(|entry| entry.id == *id).cloned();
-            self.revoked_keys.push(Gone { id: *id, at: revoked.at, ends: revoked.ends, entry });
+            self.revoked_keys.push(RevokedEntry { id: *id, at: revoked.at, ends: revoked.ends, entry });
         }
-        let is_gone = |id: &[u8; 8]| self.revoked_keys.iter().any(|gone| gone.id == *id);
-        self.keys.retain(|entry| !is_gone(&entry.id));
-        for (id, key) in &seen.live {
+        let is_revoked = |id: &[u8; 8]| self.revoked_keys.iter().any(|revocation| revocation.id == *id);
+        self.keys.retain(|entry| !is_revoked(&entry.id));
+        for (id, key) in &remote.live {
             let known = self.keys.iter().any(|entry| entry.id == *id);
-            if !known && !is_gone(id) && !is_past(key.expires, now) {
+            if !known && !is_revoked(id) && !is_past(key.expires, now) {
                 self.keys.push(Entry::new(key, None));
             }
         }
-        self.forget_revoked_keys(now);
-        self.keep_keys_with_room(now);
+        self.prune_revoked_keys(now);
+        self.enforce_key_limits(now);
     }
 
-    /// Whether a list holds all keys that ours would, and none that was taken back here.
-    pub(super) fn has_same_keys(&self, seen: &KeysOfList, now: u64) -> bool {
-        let ours = self.keys_of_list(now);
-        ours.live.keys().all(|id| seen.live.contains_key(id))
-            && ours.revoked.keys().all(|id| seen.revoked.contains_key(id))
-            && seen.live.keys().all(|id| !ours.revoked.contains_key(id))
+    /// Returns whether `remote` has all local keys and key revocations, and no key that was revoked locally.
+    pub(super) fn has_same_keys(&self, remote: &ListedKeys, now: u64) -> bool {
+        let ours = self.listed_keys(now);
+        ours.live.keys().all(|id| remote.live.contains_key(id))
+            && ours.revoked.keys().all(|id| remote.revoked.contains_key(id))
+            && remote.live.keys().all(|id| !ours.revoked.contains_key(id))
     }
 
-    pub(super) fn forget_revoked_keys(&mut self, now: u64) {
-        self.revoked_keys.retain(|gone| !is_past(gone.ends, now));
+    pub(super) fn prune_revoked_keys(&mut self, now: u64) {
+        self.revoked_keys.retain(|revocation| !is_past(revocation.ends, now));
         let too_many = self.revoked_keys.len().saturating_sub(API_KEYS_REVOKED_MAX);
         if too_many > 0 {
-            self.revoked_keys.sort_by_key(|gone| (gone.at, gone.id));
+            self.revoked_keys.sort_by_key(|revocation| (revocation.at, revocation.id));
             self.revoked_keys.drain(..too_many);
         }
     }
 
-    fn keep_keys_with_room(&mut self, now: u64) {
+    fn enforce_key_limits(&mut self, now: u64) {
         let mut count = 0;
         let mut bytes = 0;
         let fits = |(id, key): (&[u8; 8], &ApiKey)| {
             (count, bytes) = (count + 1, bytes + bytes_of(&key.name, &key.models, &key.methods));
             (count <= API_KEYS_MAX && bytes <= API_KEYS_BYTES_MAX).then_some(*id)
         };
-        let kept: Vec<[u8; 8]> = self.keys_of_list(now).live.iter().map_while(fits).collect();
+        let kept: Vec<[u8; 8]> = self.listed_keys(now).live.iter().map_while(fits).collect();
         self.keys.retain(|entry| is_past(entry.expires, now) || kept.binary_search(&entry.id).is_ok());
-        // Those whose time is over are only remembered.
+        // Expired keys are retained only for display.
         if self.keys.len() > API_KEYS_MAX {
             self.keys.retain(|entry| !is_past(entry.expires, now));
         }

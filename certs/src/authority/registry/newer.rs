@@ -1,4 +1,4 @@
-//! Whether a registry that cannot be read is damaged, or a later release's: the one needs a backup, the other that release.
+//! Distinguishes a damaged registry, which needs a backup, from one of a newer release, which needs that release.
 
 use lineside_wire::ClusterId;
 use serde_json::Value;
@@ -6,7 +6,8 @@ use serde_json::Value;
 use super::{LAYOUT, Registry};
 
 impl Registry {
-    /// Whether a later release wrote this text: it says so itself, or it has all that is written here and more.
+    /// Returns whether a newer release wrote `text`: it has a higher layout version, or all required fields plus
+    /// unknown ones.
     pub(in super::super) fn is_of_newer_release(text: &str) -> bool {
         let Ok(Value::Object(found)) = serde_json::from_str(text) else { return false };
         let layout = found.get("layout").and_then(Value::as_u64);

@@ -1,4 +1,4 @@
-//! What was taken back.
+//! Revocation of nodes and certificates.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,20 +7,20 @@ use lineside_wire::{NodeId, REVOKED_MAX};
 use super::{DAY, ListFull, Registry, RevokedSerial, seconds};
 use crate::{PeerIdentity, authority::IssuedRow};
 
-/// Entries of a list up to which revoking a node adds its certificates' serial numbers.
+/// The number of list entries up to which revoking a node also lists its certificates' serial numbers.
 const NODES_SERIALS_MAX: usize = REVOKED_MAX / 2;
 
-/// What a revocation did.
+/// The outcome of a revocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::authority) struct Revoked {
-    /// The certificates that it ended.
+    /// The certificates that were revoked.
     pub(in crate::authority) rows: Vec<IssuedRow>,
     /// Whether there is anything to publish.
     pub(in crate::authority) changed: bool,
 }
 
 impl Registry {
-    /// Whether a certificate or its holder was taken back.
+    /// Returns whether a certificate or its node is revoked.
     pub(in crate::authority) fn is_revoked(&self, node: NodeId, serial: &str) -> bool {
         self.is_node_revoked(node) || self.revoked_serials.contains_key(serial)
     }
@@ -29,52 +29,55 @@ impl Registry {
         self.revoked_nodes.contains_key(&node)
     }
 
-    /// Takes back a node's id for ever, and all of its certificates that are not over.
+    /// Permanently revokes a node id, along with its unexpired certificates.
     pub(in crate::authority) fn revoke_node(
         &mut self,
         node: NodeId,
         now: SystemTime,
     ) -> Result<Revoked, ListFull> {
-        self.forget_what_is_over(now);
+        self.prune_expired(now);
         let now = seconds(now);
         let live = |row: &&IssuedRow| row.node == node && now < row.not_after && row.revoked.is_none();
         let rows: Vec<IssuedRow> = self.issued.iter().rev().filter(live).cloned().collect();
         let is_new = !self.is_node_revoked(node);
-        self.make_room(usize::from(is_new), now)?;
+        self.ensure_capacity(usize::from(is_new), now)?;
         self.revoked_nodes.entry(node).or_insert(now);
-        // The id ends them all. That handshakes know their serial numbers, too, is worth half of the list: whoever had
-        // many certificates issued must not have filled it for those who are to be revoked after him.
-        let room = NODES_SERIALS_MAX.saturating_sub(self.revoked_nodes.len() + self.revoked_serials.len());
-        let ended = rows
-            .into_iter()
-            .zip(1..)
-            .map(|(row, count)| if count <= room { self.end(row, now) } else { self.mark(row, now) });
-        let mut rows: Vec<IssuedRow> = ended.collect();
+        // The revoked id covers all of these certificates. Listing their serial numbers also fails their handshakes,
+        // but may use only half of the list, so that a node with many certificates cannot block later revocations.
+        let capacity =
+            NODES_SERIALS_MAX.saturating_sub(self.revoked_nodes.len() + self.revoked_serials.len());
+        let revoked = rows.into_iter().zip(1..).map(|(row, count)| {
+            if count <= capacity { self.add_to_crl(row, now) } else { self.mark_revoked(row, now) }
+        });
+        let mut rows: Vec<IssuedRow> = revoked.collect();
         rows.reverse();
         Ok(Revoked { changed: is_new || !rows.is_empty(), rows })
     }
 
-    /// Whether a certificate of this node was taken back after this one was issued. Whoever had that one may have got this
-    /// one with it, so it is not good for another; what a person had issued since then is. One that is over counts only
-    /// against another that is over: they were good at the same time.
+    /// Returns whether a certificate of the node was revoked after the one with `serial` was issued.
+    ///
+    /// The latter may have been obtained with the revoked one, so it must not be renewed. A certificate that an
+    /// operator issued later may be. Once expired, a revoked certificate counts only against other expired ones, which
+    /// were valid at the same time.
     pub(in crate::authority) fn is_in_doubt(&self, node: NodeId, serial: &str, now: SystemTime) -> bool {
         let now = seconds(now);
         let of_node = || self.issued.iter().filter(|row| row.node == node);
-        let (issued, is_over) = of_node()
+        let (issued, is_expired) = of_node()
             .find(|row| row.serial == serial)
             .map_or((0, false), |row| (row.issued, row.not_after <= now));
-        of_node().any(|row| (is_over || now < row.not_after) && row.revoked.is_some_and(|at| issued <= at))
+        of_node().any(|row| (is_expired || now < row.not_after) && row.revoked.is_some_and(|at| issued <= at))
     }
 
-    /// What is known of a certificate; `None` of one that was not issued here, or is forgotten.
+    /// Returns a certificate's record, or `None` if it was issued elsewhere or has been pruned.
     pub(in crate::authority) fn find(&self, node: NodeId, serial: &str) -> Option<&IssuedRow> {
         self.issued.iter().rev().find(|row| row.node == node && row.serial == serial)
     }
 
-    /// Whether a certificate that is not known here follows those that are, and is within the time for renewal.
+    /// Returns whether an unknown certificate is newer than the node's known ones, and is still within the renewal
+    /// period.
     ///
-    /// While an older one is remembered, so is a revocation of this one. Without any, both may have been forgotten under a
-    /// shorter time for renewal.
+    /// While an older certificate is retained, a revocation of this one would be too. Without any, both may have been
+    /// pruned under a shorter renewal period.
     pub(in crate::authority) fn may_be_newest(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let ends = seconds(peer.not_after);
         let mut known = self.issued.iter().filter(|row| row.node == peer.node).peekable();
@@ -83,12 +86,12 @@ impl Registry {
             && known.all(|row| row.not_after < ends && row.revoked.is_none())
     }
 
-    /// Whether the time within which a certificate can be renewed after its end is over, too.
+    /// Returns whether a certificate expired too long ago to be renewed.
     pub(in crate::authority) fn is_beyond_renewal(&self, row: &IssuedRow, now: SystemTime) -> bool {
         row.not_after.saturating_add(self.renewable_for) <= seconds(now)
     }
 
-    /// How many certificates a node got within this time.
+    /// Counts the certificates that were issued to a node during the last `within`.
     pub(in crate::authority) fn issued_within(
         &self,
         node: NodeId,
@@ -99,27 +102,27 @@ impl Registry {
         self.issued.iter().filter(|row| row.node == node && since < row.issued).count()
     }
 
-    /// Takes back one certificate. One that is not known here ends `longest` from now at the latest.
+    /// Revokes one certificate. An unknown one is assumed to expire at most `longest` from now.
     pub(in crate::authority) fn revoke_serial(
         &mut self,
         serial: &str,
         longest: Duration,
         now: SystemTime,
     ) -> Result<Revoked, ListFull> {
-        self.forget_what_is_over(now);
+        self.prune_expired(now);
         let now = seconds(now);
         if self.revoked_serials.contains_key(serial) {
             return Ok(Revoked::default());
         }
         match self.issued.iter().find(|row| row.serial == serial).cloned() {
-            // One that can still be renewed is not over for good.
+            // An expired certificate needs revoking for as long as it can be renewed.
             Some(row) if row.not_after.saturating_add(self.renewable_for) <= now => Ok(Revoked::default()),
             Some(row) => {
-                self.make_room(1, now)?;
-                Ok(Revoked { rows: vec![self.end(row, now)], changed: true })
+                self.ensure_capacity(1, now)?;
+                Ok(Revoked { rows: vec![self.add_to_crl(row, now)], changed: true })
             }
             None => {
-                self.make_room(1, now)?;
+                self.ensure_capacity(1, now)?;
                 let ends = now.saturating_add(longest.as_secs());
                 let revoked = RevokedSerial { generation: None, at: now, ends };
                 self.revoked_serials.insert(serial.to_owned(), revoked);
@@ -128,33 +131,33 @@ impl Registry {
         }
     }
 
-    /// The serial numbers that an authority's list holds, with the time of each.
+    /// Returns the serial numbers in a generation's CRL, with their revocation times.
     pub(super) fn serials_of(&self, generation: u32) -> Vec<(String, u64)> {
         let own = |revoked: &RevokedSerial| revoked.generation.is_none_or(|of| of == generation);
         let serials = self.revoked_serials.iter().filter(|(_, revoked)| own(revoked));
         serials.map(|(serial, revoked)| (serial.clone(), revoked.at)).collect()
     }
 
-    /// Makes room for more: certificates that were taken back and are over go, if need be. That they were is still
-    /// known where they were issued.
-    pub(super) fn make_room(&mut self, more: usize, now: u64) -> Result<(), ListFull> {
-        let has_room = |registry: &Self| {
+    /// Ensures capacity for `more` revocations, evicting those of expired certificates if necessary. The host that
+    /// issued such a certificate still records it as revoked.
+    pub(super) fn ensure_capacity(&mut self, more: usize, now: u64) -> Result<(), ListFull> {
+        let has_capacity = |registry: &Self| {
             registry.revoked_nodes.len() + registry.revoked_serials.len() + more <= REVOKED_MAX
         };
-        if !has_room(self) {
+        if !has_capacity(self) {
             self.revoked_serials.retain(|_, revoked| now < revoked.ends.saturating_add(DAY));
         }
-        if has_room(self) { Ok(()) } else { Err(ListFull) }
+        if has_capacity(self) { Ok(()) } else { Err(ListFull) }
     }
 
-    /// Ends a certificate that is known here.
-    fn end(&mut self, row: IssuedRow, now: u64) -> IssuedRow {
+    /// Adds a known certificate to its generation's CRL, and marks it as revoked.
+    fn add_to_crl(&mut self, row: IssuedRow, now: u64) -> IssuedRow {
         let revoked = RevokedSerial { generation: Some(row.generation), at: now, ends: row.not_after };
         self.revoked_serials.entry(row.serial.clone()).or_insert(revoked);
-        self.mark(row, now)
+        self.mark_revoked(row, now)
     }
 
-    fn mark(&mut self, row: IssuedRow, now: u64) -> IssuedRow {
+    fn mark_revoked(&mut self, row: IssuedRow, now: u64) -> IssuedRow {
         for known in self.issued.iter_mut().filter(|known| known.serial == row.serial) {
             known.revoked = Some(now);
         }

@@ -10,11 +10,11 @@ use serde_bytes::ByteArray;
 use super::*;
 use crate::{ApiKeyId, ApiKeyState, TokenId, TokenState, x509::since_1970};
 
-/// Registry of one cluster, with lists that nobody signed.
+/// A cluster's registry, with unsigned trust lists.
 struct TestCa {
     registry: Registry,
-    /// Two that sign the same list get different bytes.
-    hand: u64,
+    /// Gives the same list a different hash on each CA host.
+    host: u64,
     now: u64,
 }
 
@@ -22,7 +22,7 @@ impl TestCa {
     fn new() -> Self {
         let mut ca = Self {
             registry: Registry::new(ClusterId::from_bytes([1; 16]), "plant", [1; 32]),
-            hand: 0,
+            host: 0,
             now: 1_000,
         };
         ca.publish(0);
@@ -36,7 +36,7 @@ impl TestCa {
     fn publish(&mut self, above: u64) {
         let plan = self.registry.plan(above, self.now());
         let mut hasher = DefaultHasher::new();
-        (format!("{plan:?}"), self.hand).hash(&mut hasher);
+        (format!("{plan:?}"), self.host).hash(&mut hasher);
         let hash = hasher.finish();
         let published = PublishedList {
             number: plan.number,
@@ -58,11 +58,11 @@ impl TestCa {
         self.registry.add_token(token, self.now()).is_ok()
     }
 
-    /// As the driver joins; gives the serial number that is told.
+    /// Joins as a transaction does, and returns the serial number in the response.
     fn join(&mut self, id: u8, key: u8) -> Option<String> {
         let token = TokenId([id; 8]);
         self.registry.admit(token, Role::Node, self.now()).ok()?;
-        if let Some(used) = self.registry.answer_of(token, &[key; 32]).ok()? {
+        if let Some(used) = self.registry.previous_use(token, &[key; 32]).ok()? {
             return Some(used.serial.clone());
         }
         let row = self.issue(u64::from(id) << 32 | self.now, 100_000);
@@ -89,7 +89,7 @@ impl TestCa {
         row
     }
 
-    /// Makes an API key; false when there is no room.
+    /// Creates an API key. Returns `false` at the limit.
     fn make_key(&mut self, id: u64, expires: Option<u64>) -> bool {
         let key = ApiKey {
             id: ByteArray::new(id.to_be_bytes()),
@@ -104,7 +104,7 @@ impl TestCa {
         self.registry.add_key(&key, self.now()).is_ok()
     }
 
-    /// The same, and publishes it.
+    /// Creates an API key and publishes a trust list.
     fn key(&mut self, id: u64, expires: Option<u64>) -> bool {
         let made = self.make_key(id, expires);
         if made {
@@ -121,30 +121,30 @@ impl TestCa {
         revoked
     }
 
-    /// The keys that the list in force says are good.
+    /// The ids of the live keys in the current list.
     fn live(&self) -> Vec<u64> {
-        let seen = self.seen();
-        seen.keys.live.keys().map(|id| u64::from_be_bytes(*id)).collect()
+        let remote = self.remote();
+        remote.keys.live.keys().map(|id| u64::from_be_bytes(*id)).collect()
     }
 
-    fn seen(&self) -> Seen {
+    fn remote(&self) -> RemoteList {
         let plan = self.registry.plan(0, self.now());
         let authorities =
             plan.authorities.into_iter().zip(&self.registry.generations).map(|((number, revoked), one)| {
                 let fingerprint = one.fingerprint;
                 let crl_number = one.crl_number;
-                SeenAuthority { generation: number, fingerprint, crl_number, revoked }
+                RemoteAuthority { generation: number, fingerprint, crl_number, revoked }
             });
-        Seen {
+        RemoteList {
             published: self.registry.trust.clone(),
             authorities: authorities.collect(),
             nodes: plan.revoked_nodes.into_iter().collect(),
-            keys: self.registry.keys_of_list(self.now),
+            keys: self.registry.listed_keys(self.now),
         }
     }
 
-    fn merge(&mut self, seen: &Seen) -> Merged {
-        let merged = self.registry.merge(seen, Duration::from_secs(100_000), self.now()).unwrap();
+    fn merge(&mut self, remote: &RemoteList) -> Merged {
+        let merged = self.registry.merge(remote, Duration::from_secs(100_000), self.now()).unwrap();
         if let Merged::Publish(above) = merged {
             self.publish(above);
         }
@@ -247,7 +247,7 @@ fn what_decides_whether_a_member_comes_back_is_remembered_for_the_limit() {
     let knows = |ca: &TestCa, row: &IssuedRow| ca.registry.find(row.node, &row.serial).is_some();
 
     ca.now += 90 * DAY;
-    ca.registry.forget_what_is_over(ca.now());
+    ca.registry.prune_expired(ca.now());
     let newest: Vec<bool> = renewed.iter().map(|row| knows(&ca, row)).collect();
     assert_eq!(newest, [vec![false; 6], vec![true; 4]].concat(), "an answer may have been lost");
     assert!(ca.registry.find(admin.node, "42").is_none(), "an admin's is never renewed");
@@ -255,7 +255,7 @@ fn what_decides_whether_a_member_comes_back_is_remembered_for_the_limit() {
     assert!(ca.registry.find(stolen.node, &stolen.serial).unwrap().revoked.is_some());
 
     ca.now += 10 * DAY + 100;
-    ca.registry.forget_what_is_over(ca.now());
+    ca.registry.prune_expired(ca.now());
     assert!(ca.registry.issued().is_empty() && !ca.registry.is_revoked(stolen.node, &stolen.serial));
 }
 
@@ -319,8 +319,8 @@ fn a_key_is_in_force_until_a_day_after_its_end_and_listed_until_it_is_removed() 
     assert_eq!((states(&ca).len(), ca.live()), (2, vec![2]));
     assert!(ca.revoke_key(1) && !ca.revoke_key(1) && ca.revoke_key(2));
     assert!(ca.live().is_empty());
-    // What is long over needs no word any more; the other could come back from a copy for ever.
-    assert_eq!(ca.seen().keys.revoked.len(), 1);
+    // A long-expired key needs no revocation entry, but a stale copy could always reinstate the other.
+    assert_eq!(ca.remote().keys.revoked.len(), 1);
     assert_eq!(states(&ca), [ApiKeyState::Revoked], "the one that was in force");
     ca.now += DAY;
     assert!(states(&ca).is_empty());
@@ -345,7 +345,7 @@ fn a_key_can_be_taken_back_however_many_were_before() {
         assert!(ca.make_key(id, None));
         assert!(ca.registry.revoke_key(ApiKeyId(id.to_be_bytes()), ca.now()).is_some());
     }
-    let gone = ca.seen().keys.revoked;
+    let gone = ca.remote().keys.revoked;
     assert_eq!(gone.len(), API_KEYS_REVOKED_MAX);
     assert_eq!(gone.keys().next(), Some(&10_u64.to_be_bytes()), "the oldest are forgotten first");
 }
@@ -354,13 +354,13 @@ fn a_key_can_be_taken_back_however_many_were_before() {
 fn keys_of_both_holders_stay_and_what_either_took_back_is_gone() {
     let mut one = TestCa::new();
     assert!(one.key(1, None) && one.key(2, None) && one.key(3, None));
-    let mut two = TestCa { registry: one.registry.clone(), hand: 1, now: one.now };
+    let mut two = TestCa { registry: one.registry.clone(), host: 1, now: one.now };
     assert!(one.revoke_key(1) && one.key(4, None));
     assert!(two.revoke_key(2) && two.key(5, None));
-    // The same number, and another content.
+    // The lists have the same number, but different contents.
     assert_eq!(one.registry.trust.number, two.registry.trust.number);
-    one.merge(&two.seen());
-    two.merge(&one.seen());
+    one.merge(&two.remote());
+    two.merge(&one.remote());
     assert_eq!((one.live(), two.live()), (vec![3, 4, 5], vec![3, 4, 5]));
     assert_eq!(one.registry.trust, two.registry.trust);
     let rows = two.registry.key_rows(two.now());
@@ -372,29 +372,29 @@ fn keys_of_both_holders_stay_and_what_either_took_back_is_gone() {
 fn a_copy_that_was_kept_for_a_year_does_not_bring_a_key_back() {
     let mut one = TestCa::new();
     assert!(one.key(1, None));
-    let mut copy = TestCa { registry: one.registry.clone(), hand: 1, now: one.now };
+    let mut copy = TestCa { registry: one.registry.clone(), host: 1, now: one.now };
     assert!(one.revoke_key(1));
     (one.now, copy.now) = (one.now + 365 * DAY, copy.now + 365 * DAY);
     for id in 10..20 {
         assert!(copy.key(id, None));
     }
-    one.merge(&copy.seen());
-    copy.merge(&one.seen());
+    one.merge(&copy.remote());
+    copy.merge(&one.remote());
     assert!(!one.live().contains(&1) && one.live() == copy.live());
 }
 
 #[test]
 fn two_holders_with_too_many_keys_together_keep_the_same() {
     let mut one = TestCa::new();
-    let mut two = TestCa { hand: 1, ..TestCa::new() };
+    let mut two = TestCa { host: 1, ..TestCa::new() };
     for id in 0..API_KEYS_MAX as u64 {
         assert!(one.make_key(2 * id, None) && two.make_key(2 * id + 1, None));
     }
     one.publish(0);
     two.publish(0);
     for _ in 0..4 {
-        let of_one = one.seen();
-        let of_two = two.seen();
+        let of_one = one.remote();
+        let of_two = two.remote();
         one.merge(&of_two);
         two.merge(&of_one);
     }
@@ -406,7 +406,7 @@ fn two_holders_with_too_many_keys_together_keep_the_same() {
 enum Step {
     Token(u8, u64),
     Join(u8, u8),
-    TakeBack(u8),
+    RevokeToken(u8),
     RevokeNode(u8),
     RevokeSerial(u8),
     Issue(u8),
@@ -415,14 +415,14 @@ enum Step {
     Rotate,
     Merge,
     Copy,
-    Pass(u64),
+    Advance(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         (0..6u8, 1..5_000u64).prop_map(|(id, lifetime)| Step::Token(id, lifetime)),
         (0..6u8, 0..3u8).prop_map(|(id, key)| Step::Join(id, key)),
-        (0..6u8).prop_map(Step::TakeBack),
+        (0..6u8).prop_map(Step::RevokeToken),
         (0..6u8).prop_map(Step::RevokeNode),
         (0..6u8).prop_map(Step::RevokeSerial),
         (0..6u8).prop_map(Step::Issue),
@@ -431,51 +431,51 @@ fn step() -> impl Strategy<Value = Step> {
         Just(Step::Rotate),
         Just(Step::Merge),
         Just(Step::Copy),
-        (1..50_000u64).prop_map(Step::Pass),
+        (1..50_000u64).prop_map(Step::Advance),
     ]
 }
 
-/// Everything that ever was decided, to hold the next decisions against.
-struct Witness {
+/// Applies steps and records their results, to check later results against.
+struct Harness {
     ca: TestCa,
     other: TestCa,
     made: u8,
-    /// Token ids are never used twice: each order makes a fresh one, named by its place.
+    /// The newest token id in each slot. Ids are never reused.
     fresh: BTreeMap<u8, u8>,
-    told: BTreeMap<u8, (u8, String)>,
+    responses: BTreeMap<u8, (u8, String)>,
     nodes: Vec<NodeId>,
-    /// The keys that were made, and those that were taken back.
+    /// The API keys that were created.
     keys: BTreeMap<u8, bool>,
-    keys_gone: Vec<u64>,
+    revoked_keys: Vec<u64>,
 }
 
-impl Witness {
+impl Harness {
     fn new() -> Self {
         let ca = TestCa::new();
         let other = TestCa::new();
         let fresh = BTreeMap::new();
-        let told = BTreeMap::new();
+        let responses = BTreeMap::new();
         let keys = BTreeMap::new();
-        Self { ca, other, made: 0, fresh, told, nodes: Vec::new(), keys, keys_gone: Vec::new() }
+        Self { ca, other, made: 0, fresh, responses, nodes: Vec::new(), keys, revoked_keys: Vec::new() }
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         let now = self.ca.now();
         match *step {
-            Step::Token(place, lifetime) if self.made < u8::MAX => {
+            Step::Token(slot, lifetime) if self.made < u8::MAX => {
                 self.made += 1;
-                self.fresh.insert(place, self.made);
+                self.fresh.insert(slot, self.made);
                 self.ca.token(self.made, lifetime);
             }
             Step::Token(..) => {}
-            Step::Join(place, key) => {
-                let Some(id) = self.fresh.get(&place).copied() else { return };
+            Step::Join(slot, key) => {
+                let Some(id) = self.fresh.get(&slot).copied() else { return };
                 let Some(serial) = self.ca.join(id, key) else { return };
-                let first = self.told.entry(id).or_insert_with(|| (key, serial.clone()));
+                let first = self.responses.entry(id).or_insert_with(|| (key, serial.clone()));
                 assert_eq!(*first, (key, serial), "one token, one key, one certificate");
             }
-            Step::TakeBack(place) => {
-                let Some(id) = self.fresh.get(&place) else { return };
+            Step::RevokeToken(slot) => {
+                let Some(id) = self.fresh.get(&slot) else { return };
                 self.ca.registry.revoke_token(TokenId([*id; 8]), now);
             }
             Step::RevokeNode(what) => {
@@ -494,16 +494,16 @@ impl Witness {
                 }
             }
             Step::Issue(what) => drop(self.ca.issue(u64::from(what), 100_000)),
-            Step::Key(place) => {
-                let key = self.keys.entry(place).or_default();
-                // An id is never used twice by one holder.
+            Step::Key(slot) => {
+                let key = self.keys.entry(slot).or_default();
+                // A CA host never reuses an id.
                 if !std::mem::replace(key, true) {
-                    self.ca.key(u64::from(place), None);
+                    self.ca.key(u64::from(slot), None);
                 }
             }
-            Step::RevokeKey(place) => {
-                if self.ca.revoke_key(u64::from(place)) {
-                    self.keys_gone.push(u64::from(place));
+            Step::RevokeKey(slot) => {
+                if self.ca.revoke_key(u64::from(slot)) {
+                    self.revoked_keys.push(u64::from(slot));
                 }
             }
             Step::Rotate => {
@@ -514,31 +514,31 @@ impl Witness {
                 self.ca.publish(0);
             }
             Step::Merge => {
-                let seen = self.other.seen();
-                // The driver refuses a list of one that rotated apart.
-                let same = seen.authorities.iter().all(|seen| {
-                    let ours = self.ca.registry.generation(seen.generation);
-                    ours.is_none_or(|ours| ours.fingerprint == seen.fingerprint)
+                let remote = self.other.remote();
+                // The transaction rejects a list from a conflicting rotation.
+                let same = remote.authorities.iter().all(|remote| {
+                    let ours = self.ca.registry.generation(remote.generation);
+                    ours.is_none_or(|ours| ours.fingerprint == remote.fingerprint)
                 });
                 if same {
-                    self.ca.merge(&seen);
-                    let told = self.ca.seen();
-                    self.other.merge(&told);
+                    self.ca.merge(&remote);
+                    let merged = self.ca.remote();
+                    self.other.merge(&merged);
                 }
             }
             Step::Copy => {
-                self.other = TestCa { registry: self.ca.registry.clone(), hand: 1, now: self.ca.now };
-                // It revokes something, and publishes, without the first one's knowledge.
+                self.other = TestCa { registry: self.ca.registry.clone(), host: 1, now: self.ca.now };
+                // The copy revokes a node and publishes independently.
                 let node = NodeId::from_bytes([self.ca.now as u8; 16]);
                 let other_now = self.other.now();
                 self.other.registry.revoke_node(node, other_now).unwrap();
                 self.other.publish(0);
             }
-            Step::Pass(time) => {
+            Step::Advance(time) => {
                 self.ca.now += time;
                 self.other.now = self.ca.now;
                 let now = self.ca.now();
-                self.ca.registry.forget_what_is_over(now);
+                self.ca.registry.prune_expired(now);
             }
         }
     }
@@ -547,15 +547,15 @@ impl Witness {
 proptest! {
     #[test]
     fn whatever_happens_numbers_grow_and_a_token_makes_one_member(steps in prop::collection::vec(step(), 1..60)) {
-        let mut witness = Witness::new();
+        let mut harness = Harness::new();
         let mut number = 0;
         for step in &steps {
-            witness.take(step);
-            let registry = &witness.ca.registry;
+            harness.apply(step);
+            let registry = &harness.ca.registry;
             prop_assert!(number <= registry.trust.number, "{step:?} took the list back");
             number = registry.trust.number;
-            prop_assert!(witness.nodes.iter().all(|node| registry.is_node_revoked(*node)));
-            prop_assert!(witness.keys_gone.iter().all(|key| !witness.ca.live().contains(key)), "{step:?}");
+            prop_assert!(harness.nodes.iter().all(|node| registry.is_node_revoked(*node)));
+            prop_assert!(harness.revoked_keys.iter().all(|key| !harness.ca.live().contains(key)), "{step:?}");
             prop_assert_eq!(&Registry::from_json(&registry.to_json()).unwrap(), registry);
         }
     }
@@ -565,20 +565,20 @@ proptest! {
         left in prop::collection::vec(step(), 0..20),
         right in prop::collection::vec(step(), 0..20),
     ) {
-        let (mut one, mut two) = (Witness::new(), Witness::new());
-        two.ca.hand = 1;
+        let (mut one, mut two) = (Harness::new(), Harness::new());
+        two.ca.host = 1;
         let only = |steps: Vec<Step>| steps.into_iter().filter(|step| {
             matches!(
                 step,
                 Step::RevokeNode(_) | Step::RevokeSerial(_) | Step::Issue(_) | Step::Key(_) | Step::RevokeKey(_)
             )
         });
-        only(left).for_each(|step| one.take(&step));
-        // Other certificates under the same numbers there are none: each holder issues its own.
-        only(right).filter(|step| !matches!(step, Step::Issue(_))).for_each(|step| two.take(&step));
+        only(left).for_each(|step| one.apply(&step));
+        // Two CA hosts never issue certificates with the same serial number.
+        only(right).filter(|step| !matches!(step, Step::Issue(_))).for_each(|step| two.apply(&step));
         let mut quiet = false;
         for _ in 0..6 {
-            let (of_one, of_two) = (one.ca.seen(), two.ca.seen());
+            let (of_one, of_two) = (one.ca.remote(), two.ca.remote());
             quiet = [one.ca.merge(&of_two), two.ca.merge(&of_one)] == [Merged::Nothing; 2];
             if quiet {
                 break;
@@ -586,8 +586,8 @@ proptest! {
         }
         prop_assert!(quiet, "they answer each other for ever");
         prop_assert_eq!(&one.ca.registry.trust, &two.ca.registry.trust);
-        prop_assert_eq!(&one.ca.seen().nodes, &two.ca.seen().nodes);
-        let gone = [&one.keys_gone[..], &two.keys_gone].concat();
+        prop_assert_eq!(&one.ca.remote().nodes, &two.ca.remote().nodes);
+        let gone = [&one.revoked_keys[..], &two.revoked_keys].concat();
         let mut made: Vec<u64> = one.keys.keys().chain(two.keys.keys()).map(|key| u64::from(*key)).collect();
         made.sort_unstable();
         made.dedup();

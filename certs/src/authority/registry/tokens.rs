@@ -1,4 +1,4 @@
-//! Join tokens: each good for one machine, one role and a short time.
+//! Join tokens, each valid for one machine, one role and a short time.
 
 use std::time::SystemTime;
 
@@ -12,7 +12,7 @@ use crate::{
     encoding::{base64, hex},
 };
 
-/// A token as it is remembered: not its secret, but what proofs are checked with.
+/// A stored token. It has the key that verifies proofs, but not the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry {
@@ -22,7 +22,7 @@ pub(super) struct Entry {
     key: [u8; 32],
     role: Role,
     name: Option<String>,
-    /// The authority that the joiner is told to expect.
+    /// The CA generation that the token pins.
     generation: u32,
     created: u64,
     expires: u64,
@@ -36,20 +36,20 @@ enum End {
     Revoked { at: u64 },
 }
 
-/// What a token was used for.
+/// The result of the join that consumed a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::authority) struct Used {
     /// In seconds since 1970.
     pub(in crate::authority) at: u64,
-    /// The member that came of it.
+    /// The id that the joiner was assigned.
     pub(in crate::authority) node: NodeId,
-    /// SHA-256 of its SPKI.
+    /// The SHA-256 of the joiner's SPKI.
     #[serde(with = "hex")]
     pub(in crate::authority) key: [u8; 32],
-    /// Its serial number.
+    /// The serial number of the issued certificate.
     pub(in crate::authority) serial: String,
-    /// What it was told: leaf first, DER.
+    /// The chain in the response, leaf first.
     pub(in crate::authority) certificates: Vec<Certificate>,
 }
 
@@ -58,11 +58,10 @@ pub(in crate::authority) struct Used {
 #[serde(transparent)]
 pub(in crate::authority) struct Certificate(#[serde(with = "base64")] pub(in crate::authority) Vec<u8>);
 
-/// A token to be.
 #[derive(Clone, Debug)]
 pub(in crate::authority) struct NewToken {
     pub(in crate::authority) id: TokenId,
-    /// What proofs are checked with.
+    /// The key that verifies proofs.
     pub(in crate::authority) key: [u8; 32],
     pub(in crate::authority) role: Role,
     pub(in crate::authority) name: Option<String>,
@@ -70,7 +69,7 @@ pub(in crate::authority) struct NewToken {
     pub(in crate::authority) expires: u64,
 }
 
-/// Why a token is not good for what was asked.
+/// The reason why a token is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::authority) enum TokenRefusal {
     Unknown,
@@ -80,9 +79,9 @@ pub(in crate::authority) enum TokenRefusal {
     OtherRole(Role),
 }
 
-/// There are as many open tokens as there may be.
+/// The limit of open tokens is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::authority) struct TooMany;
+pub(in crate::authority) struct TooManyTokens;
 
 impl Entry {
     fn state(&self, now: u64) -> TokenState {
@@ -111,17 +110,17 @@ impl Entry {
 }
 
 impl Registry {
-    /// Adds a token of the authority that signs now.
+    /// Adds a token for the issuing generation.
     pub(in crate::authority) fn add_token(
         &mut self,
         token: NewToken,
         now: SystemTime,
-    ) -> Result<(), TooMany> {
+    ) -> Result<(), TooManyTokens> {
         let now = seconds(now);
-        self.forget_tokens(now);
+        self.prune_tokens(now);
         let open = self.tokens.iter().filter(|entry| entry.state(now) == TokenState::Open).count();
         if open >= OPEN_TOKENS_MAX {
-            return Err(TooMany);
+            return Err(TooManyTokens);
         }
         let NewToken { id: TokenId(id), key, role, name, expires } = token;
         let generation = self.issuing().number;
@@ -129,14 +128,14 @@ impl Registry {
         Ok(())
     }
 
-    /// What proofs with this token are checked with.
+    /// Returns the key that verifies a token's proofs.
     pub(in crate::authority) fn token_key(&self, id: TokenId) -> Option<[u8; 32]> {
         self.entry(id).map(|entry| entry.key)
     }
 
-    /// Whether a token whose proof was right is good for this role; gives the name that it fixes.
+    /// Checks that a token with a verified proof is valid for `role`. Returns the name that the token fixes, if any.
     ///
-    /// A used one passes within its time: the answer may have been lost, see [`Registry::answer_of`].
+    /// A used token passes until it expires, since the response may have been lost: see [`Registry::previous_use`].
     pub(in crate::authority) fn admit(
         &self,
         id: TokenId,
@@ -144,10 +143,10 @@ impl Registry {
         now: SystemTime,
     ) -> Result<Option<String>, TokenRefusal> {
         let entry = self.entry(id).ok_or(TokenRefusal::Unknown)?;
-        let is_over = entry.expires <= seconds(now);
-        // A node may run a gateway too, so that role gains nothing.
+        let is_expired = entry.expires <= seconds(now);
+        // A node may run a gateway too, so the gateway role grants no extra permissions.
         let has_role = entry.role == role || (entry.role, role) == (Role::Node, Role::Gateway);
-        match (&entry.end, is_over) {
+        match (&entry.end, is_expired) {
             (Some(End::Revoked { .. }), _) | (Some(End::Used(_)), true) => Err(TokenRefusal::Used),
             (None, true) => Err(TokenRefusal::Expired),
             (Some(End::Used(_)) | None, false) if !has_role => Err(TokenRefusal::OtherRole(entry.role)),
@@ -155,13 +154,13 @@ impl Registry {
         }
     }
 
-    /// Whether a token was used.
     pub(in crate::authority) fn is_used(&self, id: TokenId) -> bool {
         self.entry(id).is_some_and(|entry| matches!(entry.end, Some(End::Used(_))))
     }
 
-    /// What a token was used for, if it was used with this key; `None` when it is open. For another key it is used up.
-    pub(in crate::authority) fn answer_of(
+    /// Returns the result of an earlier join with this token and key, or `None` if the token is open. Fails if it was
+    /// used with another key.
+    pub(in crate::authority) fn previous_use(
         &self,
         id: TokenId,
         key: &[u8; 32],
@@ -175,7 +174,7 @@ impl Registry {
         }
     }
 
-    /// Uses an open token up.
+    /// Consumes an open token.
     pub(in crate::authority) fn use_token(&mut self, id: TokenId, used: Used) -> Result<(), TokenRefusal> {
         let entry = self.tokens.iter_mut().find(|entry| entry.id == id.0).ok_or(TokenRefusal::Unknown)?;
         match entry.end {
@@ -185,7 +184,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Takes a token back; false when it is not open.
+    /// Revokes a token. Returns `false` if it is not open.
     pub(in crate::authority) fn revoke_token(&mut self, id: TokenId, now: SystemTime) -> bool {
         let now = seconds(now);
         let open = |entry: &&mut Entry| entry.id == id.0 && entry.state(now) == TokenState::Open;
@@ -196,7 +195,7 @@ impl Registry {
         true
     }
 
-    /// Takes back all tokens that were not used, and returns them.
+    /// Revokes all unused tokens, and returns them.
     pub(in crate::authority) fn revoke_unused_tokens(&mut self, now: SystemTime) -> Vec<TokenId> {
         let mut revoked = Vec::new();
         for entry in self.tokens.iter_mut().filter(|entry| entry.end.is_none()) {
@@ -206,17 +205,17 @@ impl Registry {
         revoked
     }
 
-    /// Takes back the open tokens whose joiners would expect an authority that is no longer there.
+    /// Revokes the open tokens that pin a retired generation, and returns them.
     pub(super) fn revoke_tokens_without_authority(&mut self, now: u64) -> Vec<TokenId> {
         let generations: Vec<u32> = self.generations.iter().map(|generation| generation.number).collect();
-        let mut gone = Vec::new();
+        let mut revoked = Vec::new();
         for entry in self.tokens.iter_mut().filter(|entry| !generations.contains(&entry.generation)) {
             if entry.state(now) == TokenState::Open {
                 entry.end = Some(End::Revoked { at: now });
-                gone.push(TokenId(entry.id));
+                revoked.push(TokenId(entry.id));
             }
         }
-        gone
+        revoked
     }
 
     /// The tokens that are known, newest first.
@@ -226,8 +225,8 @@ impl Registry {
         known.map(|entry| entry.row(now)).collect()
     }
 
-    pub(super) fn forget_tokens(&mut self, now: u64) {
-        // Made by a clock that was ahead: each is good for as long as it was to be, and not until that time has come.
+    pub(super) fn prune_tokens(&mut self, now: u64) {
+        // Rebase tokens that were created while the clock was ahead, so that they last only their intended lifetime.
         for entry in self.tokens.iter_mut().filter(|entry| now.saturating_add(DAY) < entry.created) {
             entry.expires = now.saturating_add(entry.expires.saturating_sub(entry.created));
             entry.created = now;
@@ -236,9 +235,9 @@ impl Registry {
         let closed = self.tokens.iter().filter(|entry| entry.state(now) != TokenState::Open).count();
         let mut too_many = closed.saturating_sub(CLOSED_TOKENS_MAX);
         self.tokens.retain(|entry| {
-            let goes = too_many > 0 && entry.state(now) != TokenState::Open;
-            too_many -= usize::from(goes);
-            !goes
+            let is_evicted = too_many > 0 && entry.state(now) != TokenState::Open;
+            too_many -= usize::from(is_evicted);
+            !is_evicted
         });
     }
 
