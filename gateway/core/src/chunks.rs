@@ -5,9 +5,9 @@
 //!                     fixes the version, and shows how fast the model is
 //! ```
 //!
-//! Each chunk is a call of its own, with the balancer's choice of a node and its failover. None waits in a queue for
-//! another chunk of its request, so a small request gets the next session that is free. All that counts requests, such
-//! as rate limits, metrics, records and routes, sees only the whole one.
+//! Each chunk is a separate call, with its own load balancing and failover. None queues behind another chunk of its
+//! request, so a small request gets the next free session. Rate limits, metrics, records and routes see only the whole
+//! request.
 
 mod join;
 mod split;
@@ -39,22 +39,22 @@ use crate::{
 use join::{join, renumbered};
 use split::{Chunk, Kind, Splitter};
 
-/// Requests of up to this many bytes are not looked at.
+/// Requests of up to this many bytes are never split.
 const SMALL_BYTES_MAX: usize = 2 << 10;
 
-/// Most chunks of one request in flight.
+/// Maximum number of chunks of one request in flight.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// How often a request starts in chunks: once more if its version is replaced or rolled back meanwhile.
 const STARTS_MAX: usize = 2;
 
-/// Pauses before a rejected chunk is sent again. A longer one would leave a node idle that has room again.
+/// Backoff before a rejected chunk is retried. A longer one would leave a node idle that has capacity again.
 const RETRY_PAUSES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
 
 /// A node's limit on the response to a table.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 
-/// Whether a call may be worth splitting. It is all that other calls pay.
+/// Whether a call may be worth splitting. This check is the only cost to other calls.
 #[inline]
 pub(crate) fn is_large(call: &InferCall) -> bool {
     call.payload.length() > SMALL_BYTES_MAX
@@ -75,11 +75,11 @@ pub(crate) fn may_split(dispatcher: &Dispatcher, call: &InferCall) -> bool {
 /// The timeouts of one large request, and whether it has made progress.
 pub(crate) struct LargeRequest<'a> {
     transit: &'a Transit,
-    /// Until a chunk has finished, so that a stuck model fails as early as for any request.
+    /// The deadline until a chunk has finished, so that a stuck model fails as early as for any request.
     deadline: Instant,
-    /// Of each later chunk.
+    /// The timeout of each later chunk.
     timeout: Duration,
-    /// The limit on the whole. It is `deadline` where somebody has set a timeout.
+    /// The deadline of the whole request. It equals `deadline` if a timeout was set explicitly.
     latest: Instant,
     is_job: bool,
     has_progress: AtomicBool,
@@ -112,7 +112,7 @@ impl<'a> LargeRequest<'a> {
         call: &InferCall,
         slow: Option<(Instant, &AtomicBool)>,
     ) -> Result<Inferred, InferenceError> {
-        let Some((splitter, _room)) = plan(dispatcher, call).await? else {
+        let Some((splitter, _reservation)) = plan(dispatcher, call).await? else {
             return infer_watched(dispatcher, call, self.transit, slow).await;
         };
         let mut running = pin!(self.run_on_one_version(dispatcher, call, splitter));
@@ -160,7 +160,7 @@ impl<'a> LargeRequest<'a> {
         infer_on_cluster(dispatcher, &whole, self.transit).await.map_err(|error| self.explained(error))
     }
 
-    /// Runs all chunks, and notes their version. `None` if the request must run whole.
+    /// Runs all chunks, and records their version. Returns `None` if the request must run whole.
     async fn run(
         &self,
         dispatcher: &Dispatcher,
@@ -172,7 +172,7 @@ impl<'a> LargeRequest<'a> {
         let bytes_max =
             if kind == Kind::Table { TABLE_BYTES_MAX } else { Limits::default().payload_bytes_max as usize };
         let (mut running, mut sessions) = (FuturesUnordered::new(), 1_usize);
-        let (mut parts, mut bytes, mut room) = (Vec::new(), 0_usize, dispatcher.bodies.reserve(0)?);
+        let (mut replies, mut bytes, mut room) = (Vec::new(), 0_usize, dispatcher.bodies.reserve(0)?);
         loop {
             while running.len() < sessions
                 && let Some(chunk) = splitter.next_chunk(sessions, self.deadline())
@@ -200,14 +200,14 @@ impl<'a> LargeRequest<'a> {
                 return Err(after_run(Fault::new(FaultCode::LimitExceeded, text)));
             }
             room.join(inferred.room);
-            parts.push((rows, inferred.reply));
+            replies.push((rows, inferred.reply));
         }
         // The joined outputs, and their aligned copy.
         room.grow(2 * bytes)
             .map_err(|fault| InferenceError { is_out_of_memory: true, ..after_run(fault) })?;
         let fail = version.and_then(|version| fail_word(dispatcher, call, version));
         let (joined, mut room) =
-            worker_pool::run(bytes, move || (join(kind, ranking, fail.as_deref(), parts), room)).await;
+            worker_pool::run(bytes, move || (join(kind, ranking, fail.as_deref(), replies), room)).await;
         room.shrink(2 * bytes);
         let Some(mut reply) = joined else { return Ok(None) };
         let elapsed_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -215,7 +215,7 @@ impl<'a> LargeRequest<'a> {
         Ok(Some(Inferred { flight: Flight::from(&reply.report), reply, room, summary: None }))
     }
 
-    /// Runs one chunk. All but the first are repeated where that saves the work of the others.
+    /// Runs one chunk. All but the first are retried where that saves the work of the others.
     async fn send(&self, dispatcher: &Dispatcher, chunk: Chunk) -> Result<(Chunk, Inferred), InferenceError> {
         let now = Instant::now();
         // Half of the time is left for the run, or for a route's target.
@@ -227,7 +227,7 @@ impl<'a> LargeRequest<'a> {
                 Ok(inferred) => return Ok((chunk, inferred)),
                 Err(error) => error,
             };
-            let may_repeat = match error.fault.code {
+            let may_retry = match error.fault.code {
                 FaultCode::Busy | FaultCode::Draining | FaultCode::Unreachable => !error.is_out_of_memory,
                 // A node that dies with many chunks uses up the pool's retry budget. A chunk that was lost twice may be
                 // what kills them.
@@ -237,9 +237,9 @@ impl<'a> LargeRequest<'a> {
                 _ => false,
             };
             let pause = Duration::from_millis(error.fault.retry_after_ms.unwrap_or(0));
-            let again = Instant::now() + pause.clamp(*RETRY_PAUSES.start(), *RETRY_PAUSES.end());
-            if chunk.rows.start > 0 && may_repeat && again < until {
-                sleep_until(again).await;
+            let retry_at = Instant::now() + pause.clamp(*RETRY_PAUSES.start(), *RETRY_PAUSES.end());
+            if chunk.rows.start > 0 && may_retry && retry_at < until {
+                sleep_until(retry_at).await;
                 continue;
             }
             // A table's messages name rows of the whole table.
@@ -269,7 +269,7 @@ impl<'a> LargeRequest<'a> {
     }
 }
 
-/// Returns the splitter for a call, and the room of its copies; `None` if the call runs whole.
+/// Returns the splitter for a call, and the memory reserved for its copies; `None` if the call runs whole.
 async fn plan(dispatcher: &Dispatcher, call: &InferCall) -> Result<Option<(Splitter, Reservation)>, Fault> {
     let models = dispatcher.cluster.models();
     let latest = models.iter().filter(|model| may_serve(model, call)).max_by_key(|model| model.version);

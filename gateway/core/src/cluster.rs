@@ -1,4 +1,4 @@
-//! What the gateway asks of the cluster behind it.
+//! The gateway's interface to its cluster.
 
 pub mod deadline;
 pub mod management;
@@ -29,8 +29,8 @@ use management::Management;
 /// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests. Futures end at the deadline they
 /// are given.
 ///
-/// The gateway holds it as a `dyn Cluster`, so that its own code is compiled once, here, and not again in each crate
-/// that brings a cluster. The box of a future costs a call less than can be measured.
+/// The gateway holds a `dyn Cluster`, so that its code is compiled once rather than in each crate that implements the
+/// trait. The cost of boxing the futures is too small to measure.
 pub trait Cluster:
     InferenceBackend
     + ModelRegistry
@@ -61,7 +61,7 @@ impl<T> Cluster for T where
 pub trait InferenceBackend {
     /// Runs one inference, on as many nodes as it takes within the call's deadline.
     ///
-    /// Dropping the future cancels the call: that is how a client that hung up frees its node.
+    /// Dropping the future cancels the call, so a client that disconnects frees its node.
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>>;
 
     /// As [`Self::infer`], for a caller that needs the call again if it fails.
@@ -96,10 +96,10 @@ pub trait InferenceBackend {
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
     }
 
-    /// Has a node with this language model answer the JSON `request` of `/tokenize` or `/detokenize`.
+    /// Sends the JSON `request` of `/tokenize` or `/detokenize` to a node that serves this language model.
     ///
     /// # Errors
-    /// The request is invalid, or no node answers.
+    /// The request is invalid, or no node responds.
     fn tokenize(
         &self,
         model: ModelParams,
@@ -110,10 +110,10 @@ pub trait InferenceBackend {
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot tokenize")) })
     }
 
-    /// Decodes an image file in this process, and measures it for an image check. It takes time.
+    /// Decodes an image file in this process, and measures it for an image check. This blocks the thread.
     ///
     /// # Errors
-    /// Why the file is no usable image.
+    /// The file is not a usable image.
     fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
         let _ = file;
         Err("this gateway cannot decode images".to_owned())
@@ -125,20 +125,20 @@ pub trait ModelRegistry {
     /// The models of all nodes, by name and version; one is `READY` when at least one node serves it.
     fn models(&self) -> Arc<[ModelInfo]>;
 
-    /// What a node that serves this version says of it, where [`ModelRegistry::models`] had no room for all of it. `None` where
-    /// nobody answers until the deadline.
+    /// Fetches a version's full description from a node, for an entry of [`ModelRegistry::models`] that is truncated.
+    /// Returns `None` if no node responds by the deadline.
     fn describe(&self, params: ModelParams, deadline: Instant) -> BoxFuture<'_, Option<ModelInfo>> {
         let _ = (params, deadline);
         Box::pin(async { None })
     }
 
-    /// Loads or unloads a model on every node that has it in its repository, or on those that are named, and says what
-    /// became of it on each. A node that did not do it is no error here.
+    /// Loads or unloads a model on every node that has it in its repository, or on the named nodes, and returns each
+    /// node's outcome. A failure on one node is not an error.
     ///
-    /// Dropping the future gives up the wait; nodes that were told go on.
+    /// Dropping the future stops the wait. Nodes that have received the command continue.
     ///
     /// # Errors
-    /// It reaches no node, or cannot.
+    /// No node is reachable, or this gateway cannot change models.
     fn change(
         &self,
         change: Change,
@@ -149,11 +149,11 @@ pub trait ModelRegistry {
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot change models")) })
     }
 
-    /// Takes a model's file, to bring it into the cluster as this version, or as the next one. `by` is who sends it, for
-    /// the audit log.
+    /// Starts the upload of a model file, as this version or else the next one. `by` names the sender for the audit
+    /// log.
     ///
     /// # Errors
-    /// Nobody takes it.
+    /// No member accepts the upload.
     fn receive_model(
         &self,
         name: ModelName,
@@ -166,11 +166,11 @@ pub trait ModelRegistry {
         })
     }
 
-    /// What the models have done, summed over the nodes that answer until the deadline. Dropping the future takes the
-    /// question back.
+    /// Returns the models' statistics, summed over the nodes that respond by the deadline. Dropping the future cancels
+    /// the query.
     ///
     /// # Errors
-    /// No node answers, or it cannot.
+    /// No node responds, or this gateway has no statistics.
     fn statistics(
         &self,
         params: StatisticsParams,
@@ -181,12 +181,12 @@ pub trait ModelRegistry {
     }
 }
 
-/// Tells who the members are and how they are. What returns no future reads a snapshot.
+/// Reports the members and their health. Methods that return no future read a snapshot.
 pub trait Membership {
-    /// The members as this gateway sees them, dead ones too.
+    /// The members as this gateway sees them, including dead ones.
     fn members(&self) -> MembersResult;
 
-    /// The cluster in numbers.
+    /// Returns a summary of the cluster.
     fn status(&self) -> ClusterStatus;
 
     /// Returns the problems and warnings that `lineside status` lists for these members. `now` is in seconds since 1970.
@@ -195,23 +195,23 @@ pub trait Membership {
         Roster::new(members).diagnostics(intended, now)
     }
 
-    /// Whether new work can be taken.
+    /// Checks whether the cluster can accept new work.
     ///
     /// # Errors
-    /// The reason why not, for a person, for example "no node is alive".
+    /// A human-readable reason, for example "no node is alive".
     fn ready(&self) -> Result<(), String>;
 
-    /// Whether every member was heard of that there is. Before, a model that nobody is known to have may serve all the same.
+    /// Whether all members have been discovered. Until then, a model that is not listed may still be served.
     fn is_complete(&self) -> bool {
         true
     }
 
-    /// What [`Membership::ready`] is made of, by name: it is an error as long as one of these is.
+    /// The named checks behind [`Membership::ready`], which fails as long as one of them does.
     fn checks(&self) -> Vec<Check> {
         vec![Check::new("cluster", self.ready())]
     }
 
-    /// Rings at each change of [`Membership::members`] and [`ModelRegistry::models`]; `None` where nobody watches.
+    /// Signals each change of [`Membership::members`] and [`ModelRegistry::models`]; `None` if changes are not tracked.
     fn changes(&self) -> Option<watch::Receiver<()>> {
         None
     }
@@ -219,12 +219,12 @@ pub trait Membership {
 
 /// Reports what the process counts, for the metrics and the web UI.
 pub trait Telemetry {
-    /// What this process' calls to nodes have come to, for the metrics; `None` where nobody counts.
+    /// This process's attempts to call nodes, for the metrics; `None` if they are not counted.
     fn tries(&self) -> Option<TryCounts> {
         None
     }
 
-    /// Whether so many nodes rest that they are called all the same, for the metrics; `None` where nobody chooses nodes.
+    /// The state of panic mode, in which ejected nodes are still called, for the metrics; `None` without a balancer.
     fn panic(&self) -> Option<Panic> {
         None
     }
@@ -234,7 +234,7 @@ pub trait Telemetry {
         LinkReport::default()
     }
 
-    /// How this process follows its cluster, for the metrics; `None` where it does not.
+    /// The state of this process's membership protocol, for the metrics; `None` if it runs none.
     fn membership(&self) -> Option<MembershipReport> {
         None
     }
@@ -244,18 +244,18 @@ pub trait Telemetry {
         None
     }
 
-    /// How this process' own certificate and trust are, for the metrics; `None` where nobody keeps them.
+    /// The state of this process's certificate and trust list, for the metrics; `None` if it maintains neither.
     fn trust(&self) -> Option<TrustReport> {
         None
     }
 
-    /// The loads of those other gateways that respond until the deadline.
+    /// The loads of the other gateways that respond by the deadline.
     fn gateway_loads(&self, deadline: Instant) -> BoxFuture<'_, Vec<(NodeId, GatewayLoad)>> {
         let _ = deadline;
         Box::pin(async { Vec::new() })
     }
 
-    /// What models did lately for the callers of all other gateways, as far as these answer until the deadline.
+    /// The recent model activity at the other gateways that respond by the deadline.
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         let _ = deadline;
         Box::pin(async { ActivityResult::default() })
@@ -266,18 +266,18 @@ pub trait Telemetry {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GatewayLoad {
-    /// The inferences that it has sent to nodes since its start.
+    /// The inferences that the gateway has sent to nodes since its start.
     pub inferences: u64,
-    /// Its requests in progress.
+    /// The gateway's requests in progress.
     pub in_flight: i64,
 }
 
 /// Carries out an operator's commands.
 pub trait Administration {
-    /// Has a member carry out an operator's order. `by` is who gave it, for the log there.
+    /// Sends an operator's command to a member. `by` names the operator for that member's log.
     ///
     /// # Errors
-    /// This process may not decide that, or the member did not do it.
+    /// This process is not authorised, or the member did not execute the command.
     fn order(
         &self,
         order: Order,
@@ -291,10 +291,10 @@ pub trait Administration {
         })
     }
 
-    /// Makes the line with which one machine joins as this role, under this name if there is one.
+    /// Creates the command line with which one machine joins in this role, optionally under this name.
     ///
     /// # Errors
-    /// The authority's key is not here, or it cannot be used.
+    /// The CA key is not on this machine, or cannot be used.
     fn invite(&self, role: Role, name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
         let _ = (role, name);
         Box::pin(async {
@@ -307,7 +307,7 @@ pub trait Administration {
         None
     }
 
-    /// The log of this process, where it can be changed while it runs.
+    /// The control of this process's log level, if that can be changed at run time.
     fn log(&self) -> Option<Arc<dyn LogControl>> {
         None
     }
@@ -315,10 +315,10 @@ pub trait Administration {
 
 /// Serves the job service: other gateways, and spare capacity.
 pub trait JobBackend {
-    /// Passes a request about jobs on to the member that keeps them, and gives the answer with its body.
+    /// Forwards a request about jobs to the member that stores them, and returns the response with its body.
     ///
     /// # Errors
-    /// That member is off, or there is none with this id.
+    /// The member is down or unknown.
     fn pass_on(
         &self,
         member: NodeId,
@@ -329,28 +329,28 @@ pub trait JobBackend {
         Box::pin(async { Err(Fault::new(FaultCode::Unreachable, "this gateway knows no other member")) })
     }
 
-    /// The sessions that run this model, for jobs, which take those that nobody else wants.
+    /// Returns the sessions that run this model. Jobs use only the spare ones.
     fn sessions(&self, model: &str) -> Sessions {
         let _ = model;
         Sessions { all: 1, free: 1, nodes: 1 }
     }
 
-    /// From now on, calls by way of this cluster give way to those of others.
+    /// Makes all further calls through this handle yield to other calls.
     fn in_background(&self) {}
 }
 
-/// A model's file on its way into the cluster. Dropped before it is finished, nothing has changed.
+/// A model upload in progress. Dropping it before it is finished changes nothing.
 pub trait ModelUpload: Send {
-    /// Takes the next bytes of the file.
+    /// Appends bytes to the model file.
     ///
     /// # Errors
-    /// They cannot be kept.
+    /// The bytes cannot be stored.
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>>;
 
-    /// Takes the next bytes of a file that goes with it, such as `model.toml` or `labels.txt`.
+    /// Appends bytes to an accompanying file, such as `model.toml` or `labels.txt`.
     ///
     /// # Errors
-    /// No such file can go with a model, or they cannot be kept.
+    /// A model cannot have a file of this name, or the bytes cannot be stored.
     fn attach(&mut self, name: String, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
         let _ = (name, bytes);
         Box::pin(async {
@@ -358,16 +358,16 @@ pub trait ModelUpload: Send {
         })
     }
 
-    /// All of it is there: the models of its steps, if it is a pipeline. The caller needs the right to each.
+    /// Returns the models of the steps, if the completed upload is a pipeline. The caller needs permission for each.
     ///
     /// # Errors
-    /// It is a text, and no pipeline.
+    /// The file is text, but not a valid pipeline.
     fn step_models(&mut self) -> BoxFuture<'_, Result<Vec<ModelName>, Fault>>;
 
-    /// All of it is there: brings it into the cluster.
+    /// Publishes the completed upload to the cluster.
     ///
     /// # Errors
-    /// The cluster does not take it.
+    /// The cluster rejects the model.
     fn finish(self: Box<Self>, options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>>;
 }
 
@@ -376,44 +376,44 @@ pub trait ModelUpload: Send {
 pub struct PushOptions {
     /// Whether the version inherits the settings, labels and tokenizer of the one that serves.
     pub inherit: bool,
-    /// Whether it is pushed although it does not load, or loses a task.
+    /// Whether the version is pushed even if it does not load, or loses a task.
     pub force: bool,
 }
 
-/// What a file has become.
+/// The model version that a push has created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PushedModel {
     /// The model's name.
     pub name: String,
-    /// Its version.
+    /// The model's version.
     pub version: String,
-    /// SHA-256 of the list of its files.
+    /// SHA-256 of the version's file list.
     pub manifest: String,
-    /// The files that it has from the version before.
+    /// The files that were inherited from the previous version.
     pub inherited: Vec<String>,
 }
 
 /// Sessions of one model, over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sessions {
-    /// Those that there are.
+    /// The total number of sessions.
     pub all: usize,
-    /// Those that run nothing, as far as is known.
+    /// The number of sessions that are idle, as far as is known.
     pub free: usize,
-    /// The nodes that have them: one bit for each place in the member list, modulo 64.
+    /// The nodes that have the sessions: one bit for each position in the member list, modulo 64.
     pub nodes: u64,
 }
 
 impl Sessions {
-    /// Those that jobs may take. The last free one is for whoever calls live; where there is only one, a job has it while
-    /// nobody wants it.
+    /// Returns how many sessions jobs may use. The last free one is reserved for live requests, unless it is the
+    /// model's only session.
     #[must_use]
     pub fn spare(self) -> usize {
         self.free.saturating_sub(usize::from(self.all > 1))
     }
 }
 
-/// What an operator decides about a member.
+/// An operator's command to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// `member.cordon`.
@@ -425,7 +425,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// The method with which a member is given it.
+    /// The method that carries the command.
     #[must_use]
     pub const fn method(self) -> &'static str {
         match self {
@@ -436,18 +436,18 @@ impl Order {
     }
 }
 
-/// A line that makes one machine a member.
+/// An invitation for one machine to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Invitation {
-    /// The command to paste there, with its secret.
+    /// The command to run on the joining machine. It contains the secret.
     pub line: String,
-    /// The token's public part, by which it can be taken back.
+    /// The token's public id, by which it can be revoked.
     pub id: String,
-    /// When it ends, in seconds since 1970.
+    /// When the token expires, in seconds since 1970.
     pub expires: u64,
 }
 
-/// A change of what nodes serve.
+/// A change to the models that nodes serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// `models.load`.
@@ -456,80 +456,80 @@ pub enum Change {
     Unload,
 }
 
-/// The log of the process that the gateway is in.
+/// Controls the log level of the gateway's process.
 pub trait LogControl: Send + Sync {
-    /// The directives in force, as in the setting `log.level`.
+    /// The current filter directives, as in the setting `log.level`.
     fn level(&self) -> String;
 
-    /// Puts others in force, until the process ends.
+    /// Replaces the filter directives until the process exits.
     ///
     /// # Errors
-    /// They are no directives; the text says why.
+    /// The directives are invalid. The message explains why.
     fn set_level(&self, directives: &str) -> Result<(), String>;
 }
 
-/// How the process that the gateway is in follows its cluster.
+/// The state of the membership protocol in the gateway's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipReport {
-    /// Since the gossip thread last took a turn.
+    /// The time since the gossip thread last made progress.
     pub turn_age: std::time::Duration,
-    /// How many times as long as usual suspects have to object; 1 while this member is well itself.
+    /// The factor of the suspicion timeout; 1 while this member is healthy.
     pub suspicion_multiplier: u8,
-    /// How often gossip and own calls contradicted each other, by kind.
+    /// How often gossip and this process's calls disagreed, by kind.
     pub disagreements: Vec<(&'static str, u64)>,
-    /// Records, packets and peers that were not taken, by reason.
+    /// Rejected records, packets and peers, by reason.
     pub rejected: Vec<(&'static str, u64)>,
 }
 
-/// The certificate and the trust list of the process that the gateway is in.
+/// The certificate and the trust list of the gateway's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustReport {
-    /// Time until the certificate ends; nothing when it has.
+    /// The time until the certificate expires; zero once it has expired.
     pub certificate_left: std::time::Duration,
-    /// Renewals since the start that gave a new certificate.
+    /// Successful renewals since the start.
     pub renewals: u64,
-    /// Tries since the start that gave none.
+    /// Failed renewal attempts since the start.
     pub renewals_failed: u64,
-    /// Number of the trust list that is in force.
+    /// The number of the current trust list.
     pub trust_number: u64,
 }
 
-/// One thing that must be so for a gateway to be ready.
+/// One readiness check of a gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// Its name: letters and dashes, the same in every release.
+    /// The check's name: letters and dashes, stable across releases.
     pub name: &'static str,
-    /// Why it is not so, for a person.
+    /// The human-readable reason, if the check failed.
     pub failure: Option<String>,
-    /// Whether a failure makes the gateway unready; else it is only told.
+    /// Whether a failure makes the gateway unready. Otherwise it is only reported.
     pub counts: bool,
 }
 
 impl Check {
-    /// A check with what came of it.
+    /// Creates a check with its outcome.
     #[must_use]
     pub fn new(name: &'static str, outcome: Result<(), String>) -> Self {
         Self { name, failure: outcome.err(), counts: true }
     }
 
-    /// A check that a person should know of, and that says nothing about work that this gateway can take.
+    /// Creates an informational check, which does not affect readiness.
     #[must_use]
     pub fn told(name: &'static str, outcome: Result<(), String>) -> Self {
         Self { counts: false, ..Self::new(name, outcome) }
     }
 
-    /// Why it makes the gateway unready, if it does.
+    /// Returns the failure, if it makes the gateway unready.
     #[must_use]
     pub fn hindrance(&self) -> Option<&str> {
         self.failure.as_deref().filter(|_| self.counts)
     }
 }
 
-/// When a gateway that has just started is to be asked again for a model that it does not know, in milliseconds.
-const KNOWS_MORE_IN_MS: u64 = 500;
+/// The retry delay for an unknown model while the gateway is still discovering members, in milliseconds.
+const DISCOVERY_RETRY_MS: u64 = 500;
 
-/// The same fault; but a model that nobody is known to have is only not there yet for a gateway that does not know every
-/// member: clients take "not found" for the last word.
+/// Turns "model not found" into "model unavailable" until all members are discovered, because clients treat "not found"
+/// as final. Other faults are unchanged.
 pub fn known_so_far(cluster: &dyn Cluster, fault: Fault) -> Fault {
     if fault.code != FaultCode::ModelNotFound || cluster.is_complete() {
         return fault;
@@ -538,11 +538,11 @@ pub fn known_so_far(cluster: &dyn Cluster, fault: Fault) -> Fault {
         "this gateway has just started and is still discovering nodes; current status: {}",
         fault.message
     );
-    Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(KNOWS_MORE_IN_MS)
+    Fault::new(FaultCode::ModelUnavailable, text).retry_after_ms(DISCOVERY_RETRY_MS)
 }
 
 impl Rejection {
-    /// As [`known_so_far`].
+    /// Applies [`known_so_far`] to a rejection.
     pub fn known_so_far(self, cluster: &dyn Cluster) -> Self {
         if self.name() != FaultCode::ModelNotFound.name() || cluster.is_complete() {
             return self;

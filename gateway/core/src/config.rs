@@ -1,8 +1,8 @@
 //! The settings of the gateway, with their reasons.
 //!
-//! [`GatewayConfig`] is the section `[gateway]` of the settings file: a row in the table of settings reads a value into
-//! it, and says what is allowed and whether a running gateway takes it over. The gateway reads it through
-//! [`LiveConfig`], which always has the values in force.
+//! [`GatewayConfig`] is the section `[gateway]` of the settings file. Each row of the settings table parses one value
+//! into it, and defines the allowed range and whether it can be reloaded. The gateway reads it through [`LiveConfig`],
+//! which always has the current values.
 
 pub mod network;
 
@@ -23,80 +23,79 @@ use network::Network;
 /// The default of [`GatewayConfig::chunked_deadline`].
 pub(crate) const CHUNKED_DEADLINE: Duration = Duration::from_secs(600);
 
-/// Who is let in over HTTP and gRPC.
+/// Whether HTTP and gRPC clients must authenticate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeysMode {
-    /// Whoever sends no key of the cluster is let in all the same. A key of the cluster that is not valid is refused.
+    /// Clients without a cluster key are admitted. An invalid cluster key is rejected.
     #[default]
     Optional,
-    /// Only holders of a valid key or certificate are let in; health and metrics are for everybody.
+    /// Only clients with a valid key or certificate are admitted. Health checks and metrics stay public.
     Required,
 }
 
-/// Who may load and unload models and change the log over HTTP and gRPC.
+/// Which callers may load and unload models and change the log level over HTTP and gRPC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ModelControl {
-    /// Holders of a key with that method, and certificates of admins.
+    /// Callers with a key that allows the method, or with an admin's certificate.
     #[default]
     Keys,
-    /// Whoever is let in.
+    /// Every admitted caller.
     Open,
-    /// Nobody: only `lineside models` can.
+    /// No caller. Only `lineside models` can change models.
     Off,
 }
 
-/// Where the certificate for HTTPS comes from.
+/// The source of the HTTPS certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tls {
-    /// Nowhere: there is no HTTPS.
+    /// HTTPS is disabled.
     Off,
-    /// From the cluster's authority.
+    /// The cluster's CA issues the certificate.
     Cluster,
-    /// From two files.
+    /// The certificate and its key are read from files.
     Files,
 }
 
 /// How HTTP is served and calls are forwarded.
 ///
-/// `Default` listens on every address, port 8080, and is safe for a LAN with clients that nobody vouches for.
+/// `Default` listens on every address, port 8080, and is safe for a LAN with untrusted clients.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GatewayConfig {
-    /// Where HTTP is served (TCP). Port 0 takes a free one; [`GatewayServer::address`](lineside_gateway::GatewayServer::address)
-    /// tells which.
+    /// The TCP address for HTTP. Port 0 picks a free port, which
+    /// [`GatewayServer::address`](lineside_gateway::GatewayServer::address) returns.
     pub http: SocketAddr,
-    /// A further port, where only gRPC is served: clients expect it on 8001. It is served at `http` in any case.
+    /// An additional address for gRPC only, which clients expect on port 8001. gRPC is always served at `http` too.
     pub grpc: Option<SocketAddr>,
-    /// Where the certificate for HTTPS comes from. HTTPS has the same ports as plain HTTP: the first byte tells which
-    /// it is.
+    /// The source of the HTTPS certificate. HTTPS shares its ports with plain HTTP, and is detected by the first byte.
     pub tls: Tls,
-    /// The certificate for HTTPS, with those that lead to its authority behind it.
+    /// The HTTPS certificate chain, leaf first.
     pub tls_certificate: Option<PathBuf>,
-    /// The private key of that certificate (PEM).
+    /// The private key of the HTTPS certificate (PEM).
     pub tls_key: Option<PathBuf>,
-    /// Whether plain HTTP is refused.
+    /// Whether plain HTTP is rejected.
     pub tls_only: bool,
-    /// What the cluster's certificate for HTTPS is good for; `None` finds out.
+    /// The names that the cluster's HTTPS certificate is valid for; `None` detects them.
     pub tls_names: Option<Vec<String>>,
     /// The address that keepalived moves between the gateways.
     pub virtual_ip: Option<IpAddr>,
-    /// Its host name, for the cluster's certificate.
+    /// The host name of the virtual IP, for the cluster's certificate.
     pub virtual_ip_name: Option<String>,
-    /// Proxies whose `X-Forwarded-For` is believed.
+    /// Proxies whose `X-Forwarded-For` is trusted.
     pub trusted_proxies: Vec<Network>,
     /// Hosts, origins and patterns of both, whose web pages may send requests and read responses.
     pub allowed_origins: Vec<String>,
-    /// Whether programs on this machine may leave tensors in memory that they share with the gateway.
+    /// Whether programs on this machine may pass tensors in shared memory.
     pub shared_memory: bool,
-    /// Whether answers are compressed for clients that offer to take them so.
+    /// Whether responses are compressed for clients that accept it.
     pub compression: bool,
     /// Whether clients need a key.
     pub keys: KeysMode,
-    /// Who may change models.
+    /// Which callers may change models.
     pub model_control: ModelControl,
-    /// Pictures that are kept with their verdicts, the latest ones, for callers whose keys allow `requests.get`; 0 keeps none.
+    /// How many recent images are kept with their verdicts, for callers whose keys allow `requests.get`; 0 keeps none.
     pub recent: u32,
-    /// Where traces go: the address of a collector that takes OTLP over HTTP, such as `http://127.0.0.1:4318`.
+    /// The URL of a trace collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub traces: Option<String>,
     /// File with further headers for the collector, such as its API key: one `Name: value` on each line.
     pub traces_headers_file: Option<PathBuf>,
@@ -104,38 +103,38 @@ pub struct GatewayConfig {
     pub traces_ca: Option<PathBuf>,
     /// URL of the HTTP proxy for the collector; `None` connects directly.
     pub traces_proxy: Option<String>,
-    /// Single-threaded runtimes, each with a listener of its own on the shared port; `None` is one. More than the
-    /// machine has cores to spare only costs memory.
+    /// The number of single-threaded runtimes, each with its own listener on the shared port; `None` is one. More
+    /// shards than spare cores only cost memory.
     pub shards: Option<NonZeroU32>,
-    /// Largest request body, in bytes; 64 MiB is Triton's default. More costs memory per request, see
-    /// `bodies_bytes_max`, which bounds all of them together.
+    /// Maximum size of a request body, in bytes; 64 MiB is Triton's default. A larger value costs memory per request,
+    /// which `bodies_bytes_max` bounds in total.
     pub body_bytes_max: usize,
-    /// Time for a request whose client names none, from its head to its answer.
+    /// The default timeout of a request, from its head to its response.
     pub deadline: Duration,
-    /// Longest time that a client may ask for. Longer holds bodies, places and nodes for clients that may be gone: a
-    /// call held longer than a minute is a job, not a request.
+    /// The longest timeout that a client may request. A larger value holds bodies, permits and nodes for clients that
+    /// may be gone: work that takes over a minute should be a job.
     pub deadline_max: Duration,
-    /// Requests worked on at one time, over all shards. Above it the answer is 503 with `Retry-After`.
+    /// Maximum concurrent requests, over all shards. Further ones get 503 with `Retry-After`.
     pub in_flight_max: usize,
-    /// Open connections, over all shards. Each costs up to about 100 KiB.
+    /// Maximum open connections, over all shards. Each costs up to about 100 KiB.
     pub connections_max: usize,
-    /// Open connections from one address, so that no single machine takes the places of all others. Behind a proxy all
-    /// clients have one address: there it is best as large as `connections_max`.
+    /// Maximum open connections from one address, so that one machine cannot starve the others. Behind a proxy all
+    /// clients have one address, so set it to `connections_max` there.
     pub connections_per_address_max: usize,
-    /// How long a connection is kept between two requests. Longer spares clients connections, and costs them
-    /// nothing but a place under `connections_max`.
+    /// How long an idle connection is kept. A larger value saves reconnects, at the cost of a slot under
+    /// `connections_max`.
     pub keep_alive: Duration,
-    /// Requests per second and client; 0 sets no limit. A client is its API key or certificate, else its address with
-    /// what it sends as `X-Api-Key` or bearer token. Nobody vouches for what is no key of the cluster, so an address
-    /// brings at most 16 such names that have a rate of their own; further ones share the address's. A key can have a
-    /// rate of its own instead of this one.
+    /// Requests per second and client; 0 sets no limit. An API key's own rate overrides it.
+    ///
+    /// A client is identified by its API key or certificate, else by its address and its `X-Api-Key` or bearer token.
+    /// Such names are unverified, so at most 16 per address get their own quota, and the rest share the address's.
     pub rate_per_second: u32,
     /// What a fractional rate adds to `rate_per_second`. [`Self::client_rate`] is their sum.
     pub rate_fraction: f64,
-    /// Requests that a client may send at once before its rate holds it back.
+    /// Requests that a client may send at once before it is limited to its rate.
     pub burst: u32,
-    /// Bytes of request bodies per second and client; 0 sets no limit. One body that is longer than a second's worth is
-    /// let through when the client has its full quota, and then pays it off.
+    /// Bytes of request bodies per second and client; 0 sets no limit. A body larger than one second's worth is
+    /// admitted when the client's quota is full, and leaves a debt.
     pub bytes_per_second: u32,
     /// Inferences per second and model, of all clients together; 0 sets no limit.
     pub model_rate_per_second: u32,
@@ -143,41 +142,42 @@ pub struct GatewayConfig {
     pub model_rate_fraction: f64,
     /// Whether the rate limits count for all gateways together.
     pub cluster_limits: bool,
-    /// Whether answers carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
+    /// Whether responses carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
     pub x_ratelimit: bool,
-    /// Nodes tried for one call, the first one included.
+    /// Maximum attempts for one call, including the first.
     pub attempts_max: NonZeroU8,
-    /// How the node of a call is chosen.
+    /// The load balancing policy.
     pub balancing: Policy,
-    /// How long a node that has calls may send no packet before they are tried elsewhere; 0 waits for QUIC.
+    /// How long a node with calls in flight may send no packet before they are retried elsewhere; 0 waits for QUIC.
     pub stall_after: Duration,
-    /// Models whose slowest calls are tried on a second node, too.
+    /// Models whose slowest calls are hedged on a second node.
     pub hedge: Vec<String>,
     /// Models whose requests have line priority, like the inspections of a station.
     pub line_models: Vec<String>,
-    /// Failed calls in a row that eject a node.
+    /// Consecutive failures that eject a node.
     pub eject_failures: NonZeroU8,
-    /// Share of good answers below which a node is ejected, in percent; 0 never.
+    /// The success rate below which a node is ejected, in percent; 0 disables this.
     pub eject_success_percent: u8,
-    /// Times the others' latency at which a node is ejected; 0 never.
+    /// The multiple of the other nodes' latency at which a node is ejected; 0 disables this.
     pub eject_latency_times: u8,
     /// How long the first ejection lasts.
     pub eject_time: Duration,
     /// How long an ejection lasts at most.
     pub eject_time_max: Duration,
-    /// How long a node that is new or back gets less than its share.
+    /// How long a new or returning node gets less than its share.
     pub slow_start: Duration,
     /// The tables `[[upstreams]]` and `[[routes]]`.
     pub routing: RoutingConfig,
 
-    // What follows is in no file.
-    /// Bodies of requests, tensors made out of their JSON, and answers that are not written yet: all that are held at
-    /// one time, in bytes, over all shards; no less than `body_bytes_max`, or no body of that size would ever fit. A
-    /// request that does not fit is told to come again; where it is the answer that does not, the model has run, and the
-    /// refusal says so.
+    // The remaining fields are not in the settings file.
+    /// The memory budget for request bodies, tensors decoded from JSON and unwritten responses, in bytes, over all
+    /// shards.
+    ///
+    /// It must be at least `body_bytes_max`, or no body of that size would ever fit. A request that does not fit gets a
+    /// retryable error. If its response does not fit, the error reports that the model has run.
     pub bodies_bytes_max: usize,
-    /// How long a request goes on while its chunks finish, if its client names no timeout: as long as OpenAI's clients
-    /// wait. Where the settings name `deadline` or a shorter `deadline_max`, it is that.
+    /// The default timeout of a request whose chunks keep finishing: as long as OpenAI's clients wait. A configured
+    /// `deadline` or a shorter `deadline_max` replaces it.
     pub chunked_deadline: Duration,
     /// How long a new connection may stay silent.
     pub first_byte_max: Duration,
@@ -185,12 +185,12 @@ pub struct GatewayConfig {
     pub head_max: Duration,
     /// How long a body may pause between two pieces.
     pub body_idle_max: Duration,
-    /// How long a client may leave its answer unread.
+    /// How long a client may leave its response unread.
     pub write_idle_max: Duration,
-    /// How long a gateway that leaves still takes new connections, while it says that it is not ready: load balancers
-    /// see it at their next probe, and lose no request.
+    /// How long a gateway that shuts down still accepts connections while it reports not ready, so that load balancers
+    /// notice at their next probe and lose no request.
     pub notice: Duration,
-    /// How long a shutdown waits for requests that run, after the notice: the member's `drain_within`.
+    /// How long a shutdown waits for running requests after the notice: the member's `drain_within`.
     pub drain_max: Duration,
 }
 
@@ -276,13 +276,13 @@ impl GatewayConfig {
         (self.model_rate_per_second, self.model_rate_fraction) = (rate as u32, rate.fract());
     }
 
-    /// The virtual IP and its host name, as far as they are set. The cluster's certificate has them beside its other names.
+    /// Returns the virtual IP and its host name, if set. They are added to the names of the cluster's certificate.
     pub fn virtual_names(&self) -> impl Iterator<Item = String> {
         self.virtual_ip.map(|ip| ip.to_string()).into_iter().chain(self.virtual_ip_name.clone())
     }
 }
 
-/// The settings in force, which a reload replaces. Each part of the gateway that has settings holds a clone.
+/// The current settings, which a reload replaces. Each component of the gateway that has settings holds a clone.
 #[derive(Clone, Debug)]
 pub struct LiveConfig(Arc<ArcSwap<GatewayConfig>>);
 

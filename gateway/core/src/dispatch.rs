@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::{
     admission::limit::RateLimited,
     cluster::{Cluster, deadline::GRACE, known_so_far, timeouts::Timeouts},
-    errors::{Rejection, call_fault, has_run, spread},
+    errors::{Rejection, call_fault, has_run, with_jitter},
     flight::{
         Flight,
         attempts::{FailedAttempts, NodeNames},
@@ -31,7 +31,7 @@ use crate::{
 use document::Document;
 use outdated::outdated_nodes;
 
-/// What a call to the nodes needs of its gateway.
+/// The gateway's components that a call to the nodes needs.
 pub struct Dispatcher {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) bodies: Arc<MemoryBudget>,
@@ -40,28 +40,28 @@ pub struct Dispatcher {
     pub(crate) names: Arc<NodeNames>,
 }
 
-/// Why an inference has no response.
+/// The error of a failed inference.
 #[derive(Debug)]
 pub struct InferenceError {
     pub fault: Fault,
-    /// The rate limit that rejected it.
+    /// The rate limit that rejected the request.
     pub(crate) limit: Option<&'static str>,
     /// The last node and the number of attempts, if the cluster was called.
     pub(crate) call: Option<(Option<NodeId>, u8)>,
     pub(crate) failed_attempts: FailedAttempts,
     /// Whether the failure shows that the cluster has the model. A name that it does not have never becomes a label.
     pub(crate) is_known: bool,
-    /// Whether the model answered, and the gateway had no memory for the response. No target can help then.
+    /// Whether the model responded, but the gateway had no memory for the response. No target can help then.
     pub(crate) is_out_of_memory: bool,
 }
 
-/// The response to tensors.
+/// The result of a tensor inference.
 pub struct Inferred {
     pub reply: InferReply,
-    /// Covers the reply's tensors.
+    /// The memory reserved for the reply's tensors.
     pub room: Reservation,
     pub flight: Flight,
-    /// Of a station's prediction.
+    /// The summary of a station's prediction.
     pub summary: Option<Box<Summary>>,
 }
 
@@ -71,7 +71,7 @@ impl InferenceError {
         Self { call, is_known: is_known(error), ..failure(dispatcher, error).into() }
     }
 
-    /// Whether the nodes had no room or no time for the call.
+    /// Whether the nodes lacked the capacity to start the call in time.
     pub(crate) const fn is_overload(&self) -> bool {
         matches!(self.fault.code, FaultCode::Busy | FaultCode::DeadlineExceeded)
     }
@@ -121,7 +121,8 @@ pub(crate) fn infer_on_cluster(
     infer_watched(dispatcher, call, transit, None)
 }
 
-/// The same. At the time in `slow` it sets that flag and wakes its task, which saves the caller a timer of its own.
+/// Like [`infer_on_cluster`], but sets the flag in `slow` at the given time and wakes the task, which saves the caller
+/// a timer.
 pub(crate) async fn infer_watched(
     dispatcher: &Dispatcher,
     call: &InferCall,
@@ -134,7 +135,7 @@ pub(crate) async fn infer_watched(
     let span =
         traced.as_mut().and_then(|call| tracer.trace_call(call.params.model.as_str(), &mut call.context));
     let call = traced.as_deref().unwrap_or(call);
-    // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
+    // The pool enforces the deadline. This only ensures that a bug there cannot block a client for ever.
     let (mut alarm, latest) = (Alarm::default(), call.deadline + GRACE);
     let mut reply = cluster.infer_tracked(call, transit);
     let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
@@ -179,7 +180,7 @@ pub(crate) async fn infer_watched(
     }
 }
 
-/// Notes whether a model's own nodes have responded to a call that began at `begun`.
+/// Records whether a model's own nodes have responded to a call that began at `begun`.
 pub(crate) fn note_timeouts(
     dispatcher: &Dispatcher,
     model: &ModelName,
@@ -203,8 +204,8 @@ pub(crate) fn note_timeouts(
 pub(crate) fn failure(Dispatcher { cluster, names, .. }: &Dispatcher, error: &CallError) -> Fault {
     let mut fault = known_so_far(&**cluster, call_fault(error, || cluster.models()));
     fault.message = names.in_message(&fault.message);
-    // Clients that were rejected together do not come back together.
-    fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
+    // Add jitter, so that clients that were rejected together do not retry together.
+    fault.retry_after_ms = fault.retry_after_ms.map(|wait| with_jitter(wait, rand::random()));
     fault
 }
 
@@ -217,7 +218,8 @@ fn is_known(error: &CallError) -> bool {
     }
 }
 
-/// Starts a generation on the cluster's nodes, and traces it until its first token: its length depends on its reader, too.
+/// Starts a generation on the cluster's nodes. The span ends at the first token, since the total time also depends on
+/// the reader.
 pub(crate) async fn start_on_cluster(
     dispatcher: &Dispatcher,
     mut call: TextCall,

@@ -1,7 +1,7 @@
 //! The table of HTTP endpoints, and the matching of paths against it. Pure.
 //!
-//! One table has everything that is known of the paths of HTTP/1.1 and HTTP/2, a row for each path and verb: what answers
-//! it, who may ask, under which name it is counted, and what the OpenAPI document tells of it. gRPC has paths of its own.
+//! The table has a row for each path and verb of HTTP/1.1 and HTTP/2, with its handler, permission, metrics label and
+//! OpenAPI description. gRPC has its own paths.
 
 pub mod health;
 mod infer;
@@ -29,7 +29,7 @@ pub use operation::{Content, Operation, Verb};
 pub use records::RecordAction;
 pub use stations::CommissioningAction;
 
-/// What answers a request.
+/// The handler of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     Infer,
@@ -64,11 +64,11 @@ pub enum Endpoint {
     RepositoryLoad,
     RepositoryUnload,
     RepositoryPush,
-    /// The process answers, whatever the cluster does.
+    /// Liveness of the process, regardless of the cluster's state.
     Live,
-    /// New work is taken; check by check with `?verbose`.
+    /// Readiness for new work. `?verbose` lists each check.
     Ready,
-    /// Both, with the reason and every check.
+    /// Liveness and readiness, with the reason and every check.
     Health,
     Metrics,
     ServerMetadata,
@@ -76,7 +76,7 @@ pub enum Endpoint {
     SharedMemory(MemoryAction),
     OpenApi,
     Docs,
-    /// The page for people, and its files.
+    /// The web UI and its files.
     Page,
 }
 
@@ -90,7 +90,7 @@ pub enum RerankApi {
     Tei,
 }
 
-/// What is asked of regions of shared memory.
+/// An operation on shared memory regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryAction {
     Status,
@@ -98,18 +98,18 @@ pub enum MemoryAction {
     Unregister,
 }
 
-/// The table, in the order of the document.
+/// Returns all operations, in the order of the OpenAPI document.
 pub fn operations() -> impl Iterator<Item = &'static Operation> {
-    let of_work =
+    let model_operations =
         infer::OPERATIONS.iter().chain(ollama::OPERATIONS).chain(jobs::OPERATIONS).chain(models::OPERATIONS);
-    of_work
+    model_operations
         .chain(stations::OPERATIONS)
         .chain(records::OPERATIONS)
         .chain(memory::OPERATIONS)
         .chain(server::OPERATIONS)
 }
 
-/// The label of requests that no route takes.
+/// The label of requests that match no route.
 pub const NO_ROUTE: &str = "none";
 
 /// The label of gRPC calls.
@@ -119,28 +119,28 @@ pub const GRPC: &str = "grpc";
 pub const RPC: &str = "rpc";
 pub const RPC_SOCKET: &str = "rpc_socket";
 
-/// What stands in place of a label for calls over QUIC, which the metrics of HTTP do not count.
+/// The route name of calls over QUIC, which the HTTP metrics do not count.
 pub const QUIC: &str = "quic";
 
-/// What stands in place of a label for the inferences of stations.
+/// The route name of stations' inferences.
 pub const STATION: &str = "station";
 
-/// Every label in metrics: a closed set, whatever paths are asked for.
+/// All route labels of the metrics: a closed set, whatever paths are requested.
 pub(crate) static LABELS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let mut labels: Vec<_> = operations().map(|operation| operation.label).chain([GRPC, NO_ROUTE]).collect();
-    // The rows of one path follow one another.
+    // The rows of one path are adjacent.
     labels.dedup();
     labels
 });
 
-/// A row of the table, and what the path names.
+/// A matched operation, and the model in its path.
 #[derive(Clone, Debug)]
 pub struct Route<'a> {
     pub operation: &'static Operation,
     pub target: Option<Target<'a>>,
 }
 
-/// A model as a path names it; not yet known to be one.
+/// The model and version in a path, not yet validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target<'a> {
     pub model: Cow<'a, str>,
@@ -148,14 +148,14 @@ pub struct Target<'a> {
 }
 
 impl<'a> Route<'a> {
-    /// The route for a method and path. A slash at the end changes nothing.
+    /// Finds the route for a method and path. A trailing slash is ignored.
     pub fn find(method: &Method, path: &'a str) -> Result<Self, Rejection> {
         if *method == Method::POST
-            && let Some(model) = of_first_protocol(path)
+            && let Some(model) = kserve_v1_model(path)
         {
-            return Err(moved(&decoded(model)));
+            return Err(kserve_v1_rejection(&decoded(model)));
         }
-        let (first, target) = at(path).ok_or_else(|| {
+        let (first, target) = match_path(path).ok_or_else(|| {
             let text = if path.starts_with("/v1/responses/") {
                 "only POST /v1/responses is served: a stored response can be continued with previous_response_id, \
                  but not retrieved, cancelled or deleted; store: false keeps one from being stored"
@@ -175,43 +175,44 @@ impl<'a> Route<'a> {
         if first.verb.takes(method) {
             return Ok(Self { operation: first, target });
         }
-        let here = || operations().filter(|operation| operation.label == first.label);
-        match here().find(|operation| operation.verb.takes(method)) {
+        let same_path = || operations().filter(|operation| operation.label == first.label);
+        match same_path().find(|operation| operation.verb.takes(method)) {
             Some(operation) => Ok(Self { operation, target }),
             None => {
-                let allow: Vec<_> = here().map(|operation| operation.verb.allow()).collect();
+                let allow: Vec<_> = same_path().map(|operation| operation.verb.allow()).collect();
                 Err(Rejection::wrong_method(allow.join(", ")))
             }
         }
     }
 
-    /// The model that its path names.
+    /// The model in the route's path.
     pub fn model(&self) -> Option<&str> {
         self.target.as_ref().map(|target| &*target.model)
     }
 }
 
-/// The paths that name nothing, with their rows. Most differ from a request's in length, so a search is cheaper than a hash.
+/// The paths without parameters, with their operations. Most differ from a request's in length, so a linear search is
+/// cheaper than a hash.
 static FIXED: LazyLock<Vec<(&str, &Operation)>> = LazyLock::new(|| {
     let rows = operations().flat_map(|operation| operation.paths.iter().map(move |path| (*path, operation)));
     rows.filter(|(path, _)| !path.contains('{')).collect()
 });
 
-/// The first row of what is at a path, and what the path names.
-fn at(path: &str) -> Option<(&'static Operation, Option<Target<'_>>)> {
+/// Returns the first operation that matches `path`, and the model in the path.
+fn match_path(path: &str) -> Option<(&'static Operation, Option<Target<'_>>)> {
     let path = path.strip_suffix('/').filter(|shorter| shorter.len() > 1).unwrap_or(path);
-    // A path that is written out goes before one with a parameter: `/v2/models/stats` is about no model named stats.
+    // A literal path takes precedence over a template: `/v2/models/stats` does not name a model.
     if let Some(&(_, operation)) = FIXED.iter().find(|(fixed, _)| *fixed == path) {
         return Some((operation, None));
     }
     operations().find_map(|operation| {
-        let target = operation.paths.iter().find_map(|template| named(template, path))?;
+        let target = operation.paths.iter().find_map(|template| match_template(template, path))?;
         Some((operation, target))
     })
 }
 
-/// What a path names that this template stands for. A parameter is a whole segment.
-fn named<'a>(mut template: &str, mut path: &'a str) -> Option<Option<Target<'a>>> {
+/// Matches `path` against `template`, and returns the model in the path, if any. A parameter is a whole segment.
+fn match_template<'a>(mut template: &str, mut path: &'a str) -> Option<Option<Target<'a>>> {
     let mut model = None;
     let mut version = None;
     while !template.is_empty() {
@@ -228,7 +229,7 @@ fn named<'a>(mut template: &str, mut path: &'a str) -> Option<Option<Target<'a>>
     path.is_empty().then(|| model.map(target))
 }
 
-/// Takes what comes before the ASCII character `end` off the text, or all of it.
+/// Removes and returns the start of `text`, up to the ASCII character `end` or else to its end.
 fn take_until<'a>(text: &mut &'a str, end: u8) -> &'a str {
     let (taken, rest) = text.split_at(text.bytes().position(|byte| byte == end).unwrap_or(text.len()));
     *text = rest;
@@ -252,13 +253,13 @@ pub fn record_of(path: &str) -> Option<Cow<'_, str>> {
 }
 
 /// The model named by an inference path of KServe V1 or TensorFlow Serving.
-fn of_first_protocol(path: &str) -> Option<&str> {
+fn kserve_v1_model(path: &str) -> Option<&str> {
     let model = path.strip_prefix("/v1/models/")?.strip_suffix(":predict")?;
     Some(model.split_once("/versions/").map_or(model, |(model, _)| model))
 }
 
-/// What a client of that protocol has to do.
-fn moved(model: &str) -> Rejection {
+/// Returns the rejection that points a KServe V1 client to the supported endpoints.
+fn kserve_v1_rejection(model: &str) -> Rejection {
     let model = shown_name(model);
     let text = format!(
         "the KServe V1 protocol (`instances`) is not served: send the inputs by name to \

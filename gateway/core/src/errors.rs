@@ -1,5 +1,4 @@
-//! What a client is told when there is no answer: status, stable name, words. The only place that knows both the
-//! fault table and HTTP.
+//! Error responses: status, stable code and message. This is the only place that maps faults to HTTP.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +10,10 @@ use serde::Serialize;
 
 use crate::flight::{Flight, attempts::FailedAttempts};
 
-/// How messages about models that nobody has begin: clients written for Triton look for it.
+/// The prefix of messages about unknown models, which clients written for Triton match on.
 const UNKNOWN_MODEL: &str = "Request for unknown model";
 
-/// The status for a fault. Without a catch-all, so that a new fault stops at the compiler.
+/// Returns the HTTP status for a fault. There is no catch-all, so that a new fault is a compile error.
 #[must_use]
 pub const fn status(code: FaultCode) -> StatusCode {
     match code {
@@ -30,7 +29,7 @@ pub const fn status(code: FaultCode) -> StatusCode {
         FaultCode::LimitExceeded => StatusCode::PAYLOAD_TOO_LARGE,
         FaultCode::RateLimited => StatusCode::TOO_MANY_REQUESTS,
         FaultCode::Internal | FaultCode::InferenceFailed => StatusCode::INTERNAL_SERVER_ERROR,
-        // The work may have been done: not the 503 after which clients repeat without thinking.
+        // The model may have run, so not 503, which clients retry automatically.
         FaultCode::Lost => StatusCode::BAD_GATEWAY,
         FaultCode::ModelUnavailable | FaultCode::Busy | FaultCode::Draining | FaultCode::Unreachable => {
             StatusCode::SERVICE_UNAVAILABLE
@@ -39,18 +38,18 @@ pub const fn status(code: FaultCode) -> StatusCode {
     }
 }
 
-/// Most versions that a message lists.
-const VERSIONS_TOLD_MAX: usize = 16;
+/// Maximum number of versions that a message lists.
+const LISTED_VERSIONS_MAX: usize = 16;
 
-/// What changes the timeout of a client's request, for [`name_timeout`].
+/// The settings that control a request's timeout, for [`name_timeout`].
 pub const REQUEST_TIMEOUT: &str =
     "the client (X-Request-Timeout-Ms or grpc-timeout, up to gateway.deadline_max), or else gateway.deadline";
 
-/// What decides whether a node takes a call. Nodes do not say which of them it was.
+/// The settings that control whether a node accepts a call. Nodes do not report which one applied.
 const NODE_CAPACITY: &str = "; how many requests a node takes is set by node.sessions and node.queue_max, by [queue] \
     or [generate] in model.toml, and by their timeout (X-Request-Timeout-Ms, gateway.deadline)";
 
-/// Adds to the message of a timeout what changes it. Other faults stay as they are.
+/// Appends the controlling `setting` to the message of a timeout. Other faults are unchanged.
 #[cold]
 pub fn name_timeout(fault: &mut Fault, setting: &str) {
     let is_timeout = matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning);
@@ -60,7 +59,7 @@ pub fn name_timeout(fault: &mut Fault, setting: &str) {
     }
 }
 
-/// The fault of a request whose timeout ended before a model ran.
+/// The fault of a request that timed out before a model ran.
 pub fn timed_out(text: &str) -> Fault {
     let mut fault = Fault::new(FaultCode::DeadlineExceeded, text);
     name_timeout(&mut fault, REQUEST_TIMEOUT);
@@ -100,24 +99,24 @@ pub fn unknown_model(name: &str, version: Option<&str>) -> Fault {
     )
 }
 
-/// The fault for a version that no node has loaded: which ones there are, and by which policy, where a node says so.
-/// Whoever looks for a version that lies in the repository and was not chosen finds out why.
+/// The fault for a version that no node has loaded. It lists the known versions and the version policy, if a node
+/// reports one, to explain why a version in the repository is not served.
 pub(crate) fn unknown_version(models: &[ModelInfo], name: &str, version: &str) -> Fault {
     let known = || models.iter().filter(|model| model.name.as_str() == name);
     let policy = known().find_map(|model| model.engine.as_ref()?.versions.as_ref());
     let Some(policy) = policy else { return unknown_model(name, Some(version)) };
-    let there: Vec<_> = known().map(|model| model.version.to_string()).take(VERSIONS_TOLD_MAX).collect();
+    let listed: Vec<_> = known().map(|model| model.version.to_string()).take(LISTED_VERSIONS_MAX).collect();
     let name = shown_name(name);
     let version = shown_name(version);
-    let there = there.join(", ");
+    let listed = listed.join(", ");
     let text = format!(
         "{UNKNOWN_MODEL}: '{name}' version {version} is not served: the model's version policy selects {policy} \
-         (`versions` in its model.toml, version_policy in its config.pbtxt); known versions: {there}"
+         (`versions` in its model.toml, version_policy in its config.pbtxt); known versions: {listed}"
     );
     Fault::new(FaultCode::ModelNotFound, text)
 }
 
-/// The name of a model as a client sent it, for a message: only as far as a name can be long.
+/// Truncates a client's model name to the maximum length of a name, for use in a message.
 pub fn shown_name(name: &str) -> String {
     if name.len() <= ModelName::BYTES_MAX {
         return name.to_owned();
@@ -125,7 +124,7 @@ pub fn shown_name(name: &str) -> String {
     name.chars().take(ModelName::BYTES_MAX).collect()
 }
 
-/// The fault of a node's answer that is not what was asked for.
+/// The fault for an invalid response from a node.
 pub fn broken_answer(node: NodeId, problem: &str) -> Fault {
     Fault::new(FaultCode::Internal, format!("the response of node {node} is invalid: {problem}"))
 }
@@ -145,7 +144,7 @@ pub fn excerpt(text: &str) -> String {
     start
 }
 
-/// An HTTP answer that is an error.
+/// An HTTP error response.
 #[derive(Debug)]
 pub struct Rejection {
     pub status: StatusCode,
@@ -154,14 +153,14 @@ pub struct Rejection {
     executed: Executed,
     retryable: bool,
     pub retry_after: Option<Duration>,
-    /// The node of the last try, for the answer's headers.
+    /// The node of the last attempt, for the response headers.
     pub node: Option<NodeId>,
-    /// Tries made.
+    /// The number of attempts.
     pub attempts: Option<u8>,
     pub(crate) failed_attempts: FailedAttempts,
-    /// The methods that the path does take.
+    /// The methods that the path allows.
     pub allow: Option<String>,
-    /// The limit that was met, for the body.
+    /// The rate limit that was exceeded, for the body.
     pub limit: Option<&'static str>,
     /// The request's field that holds the prompt, for OpenAI's `param`.
     pub prompt_field: Option<PromptField>,
@@ -185,7 +184,7 @@ impl PromptField {
     }
 }
 
-/// Why there is no answer. `error` is the Open Inference Protocol's, the rest is for programs.
+/// An error response. `error` follows the Open Inference Protocol, and the other fields are machine-readable.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Error", extend("examples" = [{
     "error": "all 2 nodes that serve add are busy",
@@ -195,29 +194,29 @@ impl PromptField {
     "retryable": true,
 }]))]
 pub struct ErrorBody<'a> {
-    /// What happened, why, and what to do, for a person.
+    /// A human-readable description of the error, its cause and the remedy.
     error: &'a str,
     /// The stable name of the cause, for example BUSY or MODEL_NOT_FOUND.
     code: &'a str,
-    /// The id under which the log knows the request; X-Request-Id of the answer.
+    /// The request's id in the log, and in the response header X-Request-Id.
     request_id: &'a str,
-    /// Whether the model ran. After `no` the request can be sent again without harm.
-    // A gateway that is not ready says so without this member and the next.
+    /// Whether the model ran. After `no` the request is safe to retry.
+    // The response of a gateway that is not ready omits this field and the next.
     #[schemars(with = "String", extend("enum" = ["no", "maybe", "yes"]), skip_serializing_if = "is_not_ready")]
     executed: Executed,
     /// Whether the same request may succeed later.
     #[schemars(skip_serializing_if = "is_not_ready")]
     retryable: bool,
-    /// When to come again, where that is known: Retry-After to the millisecond.
+    /// How long to wait before a retry, if known: Retry-After in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
-    /// The limit that was met.
+    /// The rate limit that was exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<&'static str>,
 }
 
 impl Rejection {
-    /// A refusal by the gateway itself: nothing was run, and the same request would be refused again.
+    /// Creates a rejection by the gateway itself: nothing has run, and the request is not retryable.
     pub fn new(status: StatusCode, name: &'static str, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -239,24 +238,24 @@ impl Rejection {
         Self::new(StatusCode::BAD_REQUEST, FaultCode::InvalidRequest.name(), message)
     }
 
-    /// The same, where another try after this time may succeed.
+    /// Marks the rejection as retryable after `wait`.
     pub fn retry_in(self, wait: Duration) -> Self {
         Self { retryable: true, retry_after: Some(wait), ..self }
     }
 
-    /// The refusal for a path that is there, but not with this method.
+    /// The rejection for a path that exists, but does not allow the request's method.
     pub(crate) fn wrong_method(allow: String) -> Self {
         let text = format!("this path does not take this method: use {allow}");
         Self { allow: Some(allow), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", text) }
     }
 
-    /// The same refusal, after this node worked on the request.
+    /// Records the node that handled the request, and the number of attempts.
     pub fn by_node(mut self, node: NodeId, attempts: u8) -> Self {
         (self.node, self.attempts) = (Some(node), Some(attempts));
         self
     }
 
-    /// What is known of the tries, if there was one.
+    /// Returns the flight record, if there was an attempt.
     pub fn flight(&self) -> Option<Flight> {
         let attempts =
             self.attempts.or_else(|| self.failed_attempts.as_ref().map(|failed| failed.len() as u8))?;
@@ -277,7 +276,7 @@ impl Rejection {
         serde_json::to_vec(&body).expect("texts and flags are JSON")
     }
 
-    /// Whole seconds for `Retry-After`: rounded up, so that nobody comes too early, and at least one.
+    /// Whole seconds for `Retry-After`: at least one, and rounded up so that no client retries too early.
     pub fn retry_after_seconds(&self) -> Option<u64> {
         self.retry_after.map(whole_seconds)
     }
@@ -299,8 +298,8 @@ pub fn whole_seconds(wait: Duration) -> u64 {
 impl From<Fault> for Rejection {
     fn from(fault: Fault) -> Self {
         let status = status(fault.code);
-        // A 503 always says when: clients without the hint tend to come back at once.
-        let unhinted = (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::from_secs(1));
+        // A 503 always has `Retry-After`: without it, clients tend to retry immediately.
+        let default_wait = (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::from_secs(1));
         Self {
             status,
             name: if image_check::failure_cause(&fault).is_some() {
@@ -311,7 +310,7 @@ impl From<Fault> for Rejection {
             message: fault.message.into(),
             executed: fault.executed,
             retryable: fault.retryable,
-            retry_after: fault.retry_after_ms.map(Duration::from_millis).or(unhinted),
+            retry_after: fault.retry_after_ms.map(Duration::from_millis).or(default_wait),
             node: None,
             attempts: None,
             failed_attempts: None,
@@ -322,23 +321,22 @@ impl From<Fault> for Rejection {
     }
 }
 
-/// How much later than they must clients are told to come at most, as a share of their wait: those who were refused at
-/// once do not come back at once.
-const SPREAD: f64 = 0.5;
+/// Maximum jitter, as a fraction of the wait, so that clients rejected together do not retry together.
+const JITTER_MAX: f64 = 0.5;
 
-/// Waits beyond this are not stretched further.
-const SPREAD_MAX: Duration = Duration::from_secs(10);
+/// The jitter stops growing at this wait.
+const JITTERED_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The fault of a gateway that has no room for an answer: the model has run all the same.
+/// Marks a fault as occurring after the model has run, such as a lack of memory for the response.
 pub fn has_run(fault: Fault) -> Fault {
     Fault { executed: Executed::Yes, ..fault }
 }
 
-/// Somewhat later than this, by chance from 0 to 1: at most as much as [`SPREAD`] says.
-pub(crate) fn spread(wait_ms: u64, chance: f64) -> u64 {
+/// Lengthens a wait by a fraction of up to [`JITTER_MAX`]. `random` is from 0 to 1.
+pub(crate) fn with_jitter(wait_ms: u64, random: f64) -> u64 {
     let wait = Duration::from_millis(wait_ms);
-    let told = wait + wait.min(SPREAD_MAX).mul_f64(SPREAD * chance.clamp(0.0, 1.0));
-    u64::try_from(told.as_millis()).unwrap_or(u64::MAX).max(1)
+    let jittered = wait + wait.min(JITTERED_WAIT_MAX).mul_f64(JITTER_MAX * random.clamp(0.0, 1.0));
+    u64::try_from(jittered.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
 #[cfg(test)]

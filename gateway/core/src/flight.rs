@@ -15,7 +15,7 @@ use source::Source;
 /// One inference, from the gateway's side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Flight {
-    /// The node that answered, or of the last attempt.
+    /// The node that responded, or that of the last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     pub attempts: u8,
@@ -30,7 +30,7 @@ pub struct Flight {
     batch: u32,
     /// The bytes that went to the first attempt's node during the upload.
     streamed_bytes: u32,
-    /// Who answered, if the model has a route.
+    /// The source of the response, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
     /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
@@ -58,7 +58,7 @@ impl From<&RunReport> for Flight {
 }
 
 impl Flight {
-    /// One that brought no response.
+    /// Creates the record of an inference without a response.
     pub const fn failed(node: Option<NodeId>, attempts: u8) -> Self {
         Self {
             node,

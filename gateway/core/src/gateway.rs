@@ -31,7 +31,7 @@ pub struct Gateway {
     pub(crate) dispatcher: Dispatcher,
     /// Cancelled when the shutdown begins.
     pub leaving: CancellationToken,
-    /// Connections that left HTTP behind, and work that outlives its request: the shard waits for them at its end.
+    /// Upgraded connections, and work that outlives its request. The shard waits for them at shutdown.
     pub sockets: TaskTracker,
 }
 
@@ -62,7 +62,7 @@ impl Gateway {
         self.shared.routing.is_ready(&*self.cluster, model)
     }
 
-    /// Sends a test request with made-up input to each target of this upstream, or of all.
+    /// Sends a test request with synthetic input to each target of this upstream, or of all upstreams.
     pub fn check_targets<'a>(
         &'a self,
         upstream: Option<&'a str>,
@@ -71,7 +71,7 @@ impl Gateway {
         routing::check(&self.shared.routing, &self.dispatcher, upstream, deadline)
     }
 
-    /// Charges a caller on a protocol that has no headers to tell what is left of its limits.
+    /// Charges a caller on a protocol that has no headers to report the remaining quota.
     ///
     /// # Errors
     /// `RATE_LIMITED`.
@@ -80,8 +80,8 @@ impl Gateway {
     }
 }
 
-/// The models of all nodes, where the one that is meant has its whole description: a node is asked for what the member list
-/// had to leave out.
+/// Returns a model list in which the named model is fully described. Details that the member list omits are fetched
+/// from a node.
 pub async fn described(
     gateway: &Gateway,
     name: &str,
@@ -89,27 +89,28 @@ pub async fn described(
     deadline: Instant,
 ) -> Arc<[ModelInfo]> {
     let models = gateway.models_for(name);
-    let Ok(meant) = find(&models, name, version) else { return models };
-    // Whatever takes requests gives something.
-    if !takes_requests(meant) || !meant.inputs.is_empty() || !meant.outputs.is_empty() {
+    let Ok(requested) = find(&models, name, version) else { return models };
+    // Every usable model has outputs, so an entry with neither inputs nor outputs is truncated.
+    if !takes_requests(requested) || !requested.inputs.is_empty() || !requested.outputs.is_empty() {
         return models;
     }
-    let params = ModelParams { model: meant.name.clone(), version: Some(meant.version) };
-    let Ok(Some(told)) = timeout_at(deadline, gateway.cluster.describe(params, deadline)).await else {
+    let params = ModelParams { model: requested.name.clone(), version: Some(requested.version) };
+    let Ok(Some(description)) = timeout_at(deadline, gateway.cluster.describe(params, deadline)).await else {
         return models;
     };
-    let is_meant = |model: &ModelInfo| (&model.name, model.version) == (&told.name, told.version);
-    let whole = |model: &ModelInfo| {
-        if is_meant(model) {
+    let is_described =
+        |model: &ModelInfo| (&model.name, model.version) == (&description.name, description.version);
+    let complete = |model: &ModelInfo| {
+        if is_described(model) {
             ModelInfo {
-                inputs: told.inputs.clone(),
-                outputs: told.outputs.clone(),
-                engine: told.engine.clone(),
+                inputs: description.inputs.clone(),
+                outputs: description.outputs.clone(),
+                engine: description.engine.clone(),
                 ..model.clone()
             }
         } else {
             model.clone()
         }
     };
-    models.iter().map(whole).collect()
+    models.iter().map(complete).collect()
 }

@@ -57,7 +57,7 @@ pub use shared_fields::{MESSAGES_FIELDS, PROMPT_FIELDS, SHARED_FIELDS};
 pub use streaming::Preview;
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
 
-/// The parts of a request that its transport supplies: headers, metadata, or the head of a frame.
+/// The request metadata that the transport supplies, from headers, gRPC metadata or the head of a frame.
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub arrived: Instant,
@@ -79,18 +79,18 @@ pub struct Envelope {
     pub has_permit: bool,
     /// Whether the body forbids upstreams.
     pub is_local_only: bool,
-    /// Set when a job runs that asks a target about an unsure prediction.
+    /// Set for a job that escalates an unsure prediction to a target.
     pub escalation: Option<Box<Escalation>>,
     /// The part number that the client names outside the body.
     pub part: Option<String>,
-    /// Whether a station asks.
+    /// Whether the request is from a station.
     pub is_station: bool,
     /// Whether a part waits for the result, which gives the call line priority.
     pub is_line: bool,
 }
 
 impl Envelope {
-    /// An envelope with nothing but a time of arrival and a timeout, whose call is paid.
+    /// Creates an envelope with only an arrival time and a timeout, for a call that is already charged.
     pub fn new(arrived: Instant, timeout: Option<Duration>) -> Self {
         Self {
             arrived,
@@ -110,7 +110,7 @@ impl Envelope {
         }
     }
 
-    /// What changes the request's timeout, for a message.
+    /// The setting that controls the request's timeout, for a message.
     const fn timeout_setting(&self) -> &'static str {
         if self.is_station {
             "`deadline` of the station"
@@ -141,7 +141,7 @@ pub struct TensorRequest {
     pub priority: u8,
     /// Calls of one session go to one node.
     pub session: Option<String>,
-    /// Takes precedence over the envelope's.
+    /// The affinity key, which takes precedence over the envelope's.
     pub affinity: Option<String>,
 }
 
@@ -157,7 +157,7 @@ pub struct Inference<'a> {
     gateway: &'a Arc<Gateway>,
     caller: &'a Caller,
     pub envelope: Envelope,
-    /// Of an HTTP request, whose response tells what is left of the limits, and which is counted by its model.
+    /// The state of an HTTP request, whose response reports the remaining quotas, and which is counted by its model.
     state: Option<&'a mut RequestState>,
     transit: Transit,
     /// What the upload has added to the default timeout.
@@ -182,7 +182,7 @@ impl<'a> Inference<'a> {
         &self.gateway.shared
     }
 
-    /// The same, whose HTTP response names these fields of the request as ignored.
+    /// Lists these fields of the request as ignored in the HTTP response.
     #[must_use]
     pub fn ignoring(mut self, fields: &IgnoredFields) -> Self {
         if let Some(state) = &mut self.state {
@@ -191,7 +191,7 @@ impl<'a> Inference<'a> {
         self
     }
 
-    /// The same for a request whose upload has extended the default timeout.
+    /// Extends the default timeout by the time that the upload has added.
     #[must_use]
     pub const fn after_upload(mut self, upload: UploadTimes) -> Self {
         self.extension = upload.extension;
@@ -245,7 +245,8 @@ impl<'a> Inference<'a> {
     /// Takes the context out of the envelope. `affinity` is the body's.
     fn context(&mut self, affinity: Option<String>) -> CallContext {
         let mut context = std::mem::take(&mut self.envelope.context);
-        // Passed on, one would lead the call from the node back to a gateway, and the other give it line priority.
+        // Drop the reserved keys: one would send the call from the node back to a gateway, and the other would give it
+        // line priority.
         let affinity = affinity
             .or(context.affinity)
             .filter(|key| key != CallContext::VIA_GATEWAY && key != CallContext::LINE);
@@ -257,13 +258,13 @@ impl<'a> Inference<'a> {
         permit(self.shared(), self.caller, self.envelope.has_permit)
     }
 
-    /// The same for a request that may have line priority.
+    /// Takes a permit for a request that may have line priority.
     fn permit_for(&self, model: &str) -> Result<Option<Permit>, Fault> {
         let enter = || self.shared().capacity.enter_for(self.caller.charged, || self.live(model));
         (!self.envelope.has_permit).then(enter).transpose()
     }
 
-    /// `None` for a job, which no part waits for.
+    /// Returns `model`, or `None` for a job, which no part waits for.
     fn live<'m>(&self, model: &'m str) -> Option<&'m str> {
         self.envelope.job_timeout.is_none().then_some(model)
     }
@@ -286,7 +287,7 @@ impl<'a> Inference<'a> {
         InferCall { params, payload, deadline, context }
     }
 
-    /// Returns the timeouts of a call that may run in chunks. One that somebody has set limits the whole.
+    /// Returns the timeouts of a call that may run in chunks. An explicit timeout limits the whole request.
     fn large_request(&self, call: &InferCall) -> LargeRequest<'_> {
         let Envelope { arrived, timeout, job_timeout, stream_deadline, .. } = self.envelope;
         let config = self.shared().config();
@@ -324,9 +325,9 @@ impl<'a> Inference<'a> {
             }
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
             // Boxed, so that it does not enlarge the future of every request.
-            (Some(route), _) => {
-                Box::pin(self.call_routed(route, call, begun)).await.map(|answer| self.with_source(answer))
-            }
+            (Some(route), _) => Box::pin(self.call_routed(route, call, begun))
+                .await
+                .map(|response| self.with_source(response)),
         };
         if let Some(failures) = self.transit.failures() {
             let (Ok(Inferred { flight: Flight { failed_attempts, .. }, .. })
@@ -343,7 +344,7 @@ impl<'a> Inference<'a> {
                 error.count(shared, model, route.is_some());
             }
         }
-        // An escalation's job asks about a part that has been reported.
+        // An escalation job concerns a part that has already been reported.
         if observed::may_predict(&call.params) && self.envelope.escalation.is_none() {
             match &mut outcome {
                 Ok(inferred) => Box::pin(self.observe(call, part, inferred)).await,
@@ -356,7 +357,7 @@ impl<'a> Inference<'a> {
 }
 
 impl InferenceError {
-    /// Counts it for `model`.
+    /// Counts the failure in the metrics of `model`.
     fn count(&self, shared: &Shared, model: &ModelName, has_route: bool) {
         let outcome = Outcome::Failed(self.fault.code, self.call.map_or(0, |(_, attempts)| attempts));
         shared.metrics.inferred((self.is_known || has_route).then_some(model), outcome);

@@ -6,9 +6,9 @@
 //!                           rate limits                                     a model
 //! ```
 //!
-//! [`telemetry`] counts and traces each step. [`gateway`] builds the parts and is one shard's view of them; only
-//! [`request_context`], [`request_log`] and [`inference`] use it, and every other part holds just the handles that it
-//! needs. Limits, each with its reason, are in [`config`].
+//! [`telemetry`] counts and traces each step. [`gateway`] builds the components and is one shard's view of them; only
+//! [`request_context`], [`request_log`] and [`inference`] use it, and every other component holds just the handles that
+//! it needs. Limits, each with its reason, are in [`config`].
 //!
 //! Rate limits ([`admission::limit`]) use GCRA, which is equivalent to a token bucket, with two departures: a request
 //! larger than the burst is admitted and leaves a debt, and cluster-wide limits exchange grow-only counters between

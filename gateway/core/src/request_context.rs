@@ -38,21 +38,21 @@ use crate::{
     },
 };
 
-/// What handlers learn of a request, and the router needs for its response.
+/// The request state that handlers fill in, and the router needs for the response.
 pub struct RequestState {
     pub id: HeaderValue,
     pub arrived: Instant,
-    /// The model that its path or its body names.
+    /// The model in the request's path or body.
     pub model: OnceLock<String>,
-    /// What is left of the limits that the request was charged to.
+    /// The remaining quotas of the limits that the request was charged to.
     pub left: Allowances,
     /// Whether the next request on the connection can be read.
     pub body_read: bool,
-    /// Whether nobody can say where that next request begins.
+    /// Whether reading the body failed, so that the start of the next request is unknown.
     pub broken: bool,
-    /// Whether its body forbids upstreams.
+    /// Whether the body forbids upstreams.
     pub is_local_only: bool,
-    /// Its fields and query parameters that have no effect.
+    /// The fields and query parameters that have no effect.
     pub ignored: IgnoredFields,
 }
 
@@ -62,7 +62,7 @@ pub struct RequestContext<'a> {
     pub state: &'a mut RequestState,
     pub head: &'a mut Parts,
     pub body: &'a mut InBody,
-    /// Where its connection comes from.
+    /// The remote end of the connection.
     pub origin: &'a Origin,
     pub caller: &'a Caller,
     /// The timeout that the headers name.
@@ -78,7 +78,7 @@ impl<'a> RequestContext<'a> {
         &*self.gateway.cluster
     }
 
-    /// The models of the cluster, of which this one has its whole description.
+    /// Returns a model list in which `target` is fully described.
     pub async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
         described(self.gateway, &target.model, target.version.as_deref(), self.deadline(None)).await
     }
@@ -87,12 +87,12 @@ impl<'a> RequestContext<'a> {
         &self.gateway.shared
     }
 
-    /// When the request's head was there.
+    /// When the request's head arrived.
     pub fn arrived(&self) -> Instant {
         self.state.arrived
     }
 
-    /// When it must be answered, where its body names `timeout` too.
+    /// Returns the request's deadline. `timeout` is the one in its body.
     pub fn deadline(&self, timeout: Option<Duration>) -> Instant {
         let envelope =
             Envelope { job_timeout: self.job_timeout, ..Envelope::new(self.state.arrived, self.timeout) };
@@ -101,7 +101,7 @@ impl<'a> RequestContext<'a> {
         upload.map_or(deadline, |upload| deadline + upload.extension)
     }
 
-    /// How long its body took, once that is read.
+    /// How long the body took to arrive, once it has been read.
     pub fn upload(&self) -> UploadTimes {
         self.head.extensions.get().copied().unwrap_or_default()
     }
@@ -145,9 +145,9 @@ impl<'a> RequestContext<'a> {
         })
     }
 
-    /// Reads the body, unless the gateway is full anyway, and charges its bytes. Compressed ones are unpacked.
+    /// Reads and decompresses the body, unless the gateway is full, and charges its bytes.
     pub fn body(&mut self) -> impl Future<Output = Result<(Bytes, Reservation), Rejection>> {
-        self.collect_observed(None).map_ok(|(body, room)| (body.into_bytes(), room))
+        self.collect_observed(None).map_ok(|(body, reservation)| (body.into_bytes(), reservation))
     }
 
     /// Like [`Self::body`], for a route that may send the body as one element.
@@ -179,15 +179,16 @@ impl<'a> RequestContext<'a> {
             let inference = Inference::new(self.gateway, self.caller, self.envelope().ok()?);
             Some(Forwarder::new(inference, head_bytes, length, Box::new(preview)))
         });
-        let (body, room) = self.collect_observed(forwarder.as_mut().map(|forwarder| forwarder as _)).await?;
-        Ok((body, room, forwarder.and_then(Forwarder::into_head_start)))
+        let (body, reservation) =
+            self.collect_observed(forwarder.as_mut().map(|forwarder| forwarder as _)).await?;
+        Ok((body, reservation, forwarder.and_then(Forwarder::into_head_start)))
     }
 
     async fn collect_observed(
         &mut self,
         observer: Option<&mut dyn BodyObserver>,
     ) -> Result<(Collected, Reservation), Rejection> {
-        let packed = compression::of_request(&self.head.headers)?;
+        let content_encoding = compression::of_request(&self.head.headers)?;
         self.gateway.shared.capacity.has_room_for(self.caller.charged, || self.live_model())?;
         let config = self.gateway.shared.config();
         let limits = BodyLimits {
@@ -198,40 +199,42 @@ impl<'a> RequestContext<'a> {
         };
         let mut upload = Upload::of_request(&config, self.timeout.or(self.job_timeout), self.state.arrived);
         drop(config);
-        let room = &self.gateway.shared.bodies;
-        let collected = match packed {
+        let budget = &self.gateway.shared.bodies;
+        let collected = match content_encoding {
             None => {
                 body::collect_observed(
                     self.body,
                     limits,
                     &mut upload,
-                    room,
+                    budget,
                     headers::tensors_at(&self.head.headers),
                     observer,
                 )
                 .await
             }
-            Some(encoding) => Box::pin(compression::collect(self.body, encoding, limits, &mut upload, room))
-                .await
-                .map(|(bytes, room)| (bytes.into(), room)),
+            Some(encoding) => {
+                Box::pin(compression::collect(self.body, encoding, limits, &mut upload, budget))
+                    .await
+                    .map(|(bytes, reservation)| (bytes.into(), reservation))
+            }
         };
         // A body in one piece has taken no time, and its request is spared the allocation.
         if !upload.times().duration.is_zero() {
             self.head.extensions.insert(upload.times());
         }
         (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
-        let (bytes, room) = collected?;
+        let (bytes, reservation) = collected?;
         let json_length = headers::json_length(&self.head.headers, bytes.length()).ok().flatten();
         self.state.is_local_only = mark::in_body(&bytes.as_slice()[..json_length.unwrap_or(bytes.length())]);
         let cost = Cost::of_bytes(bytes.length() as u64);
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
-        Ok((bytes, room))
+        Ok((bytes, reservation))
     }
 
-    /// The same of a body that is JSON and nothing else, whichever encoding it came in.
+    /// Like [`Self::body`], for a body that is only JSON, which is converted to UTF-8.
     pub async fn json(&mut self) -> Result<(Bytes, Reservation), Rejection> {
-        let (bytes, mut room) = self.body().await?;
-        Ok((encoding::utf8(bytes, &mut room)?, room))
+        let (bytes, mut reservation) = self.body().await?;
+        Ok((encoding::utf8(bytes, &mut reservation)?, reservation))
     }
 
     /// Keeps the request in the cluster if an earlier turn of its conversation `was_local_only`. Returns whether it is
@@ -244,7 +247,7 @@ impl<'a> RequestContext<'a> {
     /// Takes a permit for this request.
     ///
     /// # Errors
-    /// There is none.
+    /// No permit is available.
     pub fn enter(&self) -> Result<Permit, Fault> {
         self.gateway.shared.capacity.enter_for(self.caller.charged, || self.live_model())
     }
@@ -254,20 +257,20 @@ impl<'a> RequestContext<'a> {
         self.state.model.get().filter(|_| self.job_timeout.is_none()).map(String::as_str)
     }
 
-    /// Whether the caller may do this.
+    /// Checks that the caller has `permission` for `model`.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
     pub fn may(&self, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
         if let Some(model) = model {
-            let _the_first_stays = self.state.model.set(shown_name(model));
+            let _already_set = self.state.model.set(shown_name(model));
         }
         self.gateway.shared.auth.may(self.caller, permission, model)
     }
 
-    /// What the request may take of shared memory.
+    /// Returns the request's access to shared memory.
     pub fn shared_memory(&self) -> Access {
-        // It runs later, and from this machine, wherever it came from.
+        // A job runs later, and appears to come from this machine wherever its client is.
         if self.job_timeout.is_some() {
             return Err("shared memory is not supported in jobs: send the tensor with the request");
         }

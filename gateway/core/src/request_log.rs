@@ -1,5 +1,5 @@
-//! Inferences that are no HTTP requests of their own: messages of a WebSocket or a gRPC stream, entries of a batch, calls
-//! over QUIC. They are among the last requests and in traces like all others.
+//! Logs and traces inferences that are not HTTP requests of their own: messages of a WebSocket or a gRPC stream,
+//! entries of a batch, and calls over QUIC.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ use crate::{
     },
 };
 
-/// One inference, from its arrival to its answer. Dropped before its end, it leaves nothing.
+/// One inference, from its arrival to its response. Nothing is recorded if it is dropped before it ends.
 pub struct LoggedRequest {
     id: String,
     route: &'static str,
     arrived: Instant,
     model: Option<String>,
-    /// What is known of its tries.
+    /// The flight record, if there was an attempt.
     pub flight: Option<Flight>,
     span: Option<RequestSpan>,
     caller: Option<Caller>,
@@ -37,58 +37,58 @@ pub struct LoggedRequest {
 }
 
 impl LoggedRequest {
-    /// `id` is what its client can find it by.
+    /// Begins a record, which the client can look up by `id`.
     pub const fn new(id: String, route: &'static str, arrived: Instant) -> Self {
         Self { id, route, arrived, model: None, flight: None, span: None, caller: None, limit: None }
     }
 
-    /// Names its client.
+    /// Sets the request's client.
     #[must_use]
     pub fn by(self, caller: &Caller) -> Self {
         Self { caller: Some(caller.clone()), ..self }
     }
 
-    /// Notes the attempts of a failed inference, or the limit that rejected it.
+    /// Records the attempts of a failed inference, or the limit that rejected it.
     pub fn failed(&mut self, error: &InferenceError) {
         (self.flight, self.limit) = (error.flight(), error.limit);
     }
 
-    /// Its model, as the client wrote it.
+    /// Sets the request's model, as the client named it.
     pub fn is_for(&mut self, model: &str) {
         self.model = Some(shown_name(model));
     }
 
-    /// Takes it into its caller's trace; gives the `traceparent` for what it asks of nodes.
+    /// Adds the request to its caller's trace, and returns the `traceparent` for its calls to nodes.
     pub fn trace(&mut self, shared: &Shared, mut traceparent: Option<String>) -> Option<String> {
         self.span = shared.tracer.trace_request(&mut traceparent);
         traceparent
     }
 
     /// Counts the response for its model.
-    pub fn count(&self, shared: &Shared, ended: &RequestOutcome<'_>) {
-        // A request that its client cancelled says nothing about the model.
-        let is_cancelled = ended.status == CLIENT_GONE || ended.code == Some(FaultCode::Cancelled.name());
+    pub fn count(&self, shared: &Shared, outcome: &RequestOutcome<'_>) {
+        // A request that its client cancelled is no evidence about the model.
+        let is_cancelled = outcome.status == CLIENT_GONE || outcome.code == Some(FaultCode::Cancelled.name());
         let Some(model) = self.model.as_deref().filter(|_| !is_cancelled) else { return };
         // Only a model that exists is routed to a node.
         let exists =
-            || ended.status < 400 || self.flight.as_ref().is_some_and(|flight| flight.node.is_some());
-        shared.metrics.responded(model, self.route, ended.status, exists);
+            || outcome.status < 400 || self.flight.as_ref().is_some_and(|flight| flight.node.is_some());
+        shared.metrics.responded(model, self.route, outcome.status, exists);
     }
 
-    /// It is answered.
-    pub fn end(self, shared: &Shared, ended: &RequestOutcome<'_>) {
-        self.count(shared, ended);
+    /// Counts and records the finished request.
+    pub fn end(self, shared: &Shared, outcome: &RequestOutcome<'_>) {
+        self.count(shared, outcome);
         let Self { id, route, arrived, model, flight, span, caller, limit } = self;
         let (caller, flight) = (caller.as_ref(), flight.as_ref());
-        let is_listed = shared.lists_request(caller, flight, ended, arrived.elapsed());
+        let is_listed = shared.lists_request(caller, flight, outcome, arrived.elapsed());
         shared.record_request(is_listed, span.as_ref(), || RequestRecord {
             client: caller.and_then(RequestClient::of),
             limit,
-            ..RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight, ended)
+            ..RequestRecord::new(shared.now_ms(), (id, route, arrived), model, flight, outcome)
         });
     }
 
-    /// The same for what ended like this.
+    /// Like [`Self::end`], with the outcome as a `Result`.
     pub fn end_as<T>(self, shared: &Shared, outcome: Result<T, &Fault>) {
         self.end(
             shared,
@@ -123,7 +123,7 @@ impl Shared {
         self.log_request(is_good, span, || record().into());
     }
 
-    /// Writes down what became of a request, as far as somebody may look for it.
+    /// Records a request's outcome, if the recent requests, its trace or the access log need it.
     pub fn log_request(
         &self,
         is_good: bool,
@@ -139,19 +139,19 @@ impl Shared {
         &self,
         caller: Option<&Caller>,
         flight: Option<&Flight>,
-        ended: &RequestOutcome<'_>,
+        outcome: &RequestOutcome<'_>,
         took: Duration,
     ) -> bool {
-        let kind = RequestKind::of(ended, flight);
+        let kind = RequestKind::of(outcome, flight);
         if kind == RequestKind::Ok && took < SLOW_MIN {
             return self.recent.wants(true);
         }
-        // A model that always takes long must leave a quota to the request that takes longer.
+        // Quotas are per magnitude, so that a model that is always slow leaves one for an even slower request.
         let magnitude = took.max(SLOW_MIN).as_millis().ilog2();
-        self.recent.wants_unusual((kind, ended.status, caller.map(|caller| caller.charged), magnitude))
+        self.recent.wants_unusual((kind, outcome.status, caller.map(|caller| caller.charged), magnitude))
     }
 
-    /// Builds a request's record if the recent requests, its trace or the access log want it.
+    /// Builds a request's record if the recent requests, its trace or the access log need it.
     #[inline]
     pub fn record_request(
         &self,

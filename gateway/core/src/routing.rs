@@ -1,4 +1,4 @@
-//! Routes: where the requests for a model go when the edge cannot answer them, or is unsure.
+//! Routes: where the requests for a model go when the edge cannot serve them, or is unsure.
 //!
 //! ```text
 //! edge fails ─► fallback: which target next ─► attempt: call it, check its response ─► the caller, with a Source
@@ -51,7 +51,7 @@ pub struct Routing {
     table: ArcSwap<RouteTable>,
     reloaded: Notify,
     pub budgets: Arc<Budgets>,
-    /// Takes the predictions that a target is asked for afterwards.
+    /// The store for escalations that run as jobs.
     jobs: OnceLock<Weak<dyn JobStore>>,
     own_id: OnceLock<NodeId>,
 }
@@ -71,13 +71,13 @@ impl Routing {
         }
     }
 
-    /// Puts other settings in force. Requests in flight finish under the old ones.
+    /// Applies new settings. Requests in flight finish under the old ones.
     pub(crate) fn reload(&self, config: &RoutingConfig) {
         self.table.store(Arc::new(self.table.load().next(config, &self.budgets)));
         self.reloaded.notify_one();
     }
 
-    /// Names the store for the jobs of `unsure_mode = "job"`. A second call changes nothing.
+    /// Sets the store for the jobs of `unsure_mode = "job"`. A second call has no effect.
     pub fn set_jobs(&self, store: &Arc<dyn JobStore>) {
         self.jobs.get_or_init(|| Arc::downgrade(store));
     }
@@ -101,7 +101,7 @@ impl Routing {
         self.route(model).is_some_and(|route| route.targets.iter().any(|target| target.upstream.is_some()))
     }
 
-    /// Whether a route answers for this model while no node serves it.
+    /// Whether a route stands in for this model while no node serves it.
     pub fn covers(&self, model: &str) -> bool {
         self.route(model).is_some_and(|route| route.stand_ins().next().is_some())
     }

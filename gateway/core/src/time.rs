@@ -1,4 +1,4 @@
-//! Points in time as clients and stores get them.
+//! Timestamps for clients and stores.
 
 use std::time::SystemTime;
 

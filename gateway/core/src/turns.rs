@@ -1,7 +1,7 @@
 //! Earlier turns of conversations, which a later request of the same caller can name by id. In memory only.
 //!
-//! When the store is full, the client that holds the most loses what it has not used for the longest time, so no client
-//! can displace the conversations of one that holds less. A client's single items count apart from its conversations.
+//! When the store is full, the least recently used turn of the largest client is evicted, so no client can displace the
+//! conversations of one that holds less. A client's single items count separately from its conversations.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -21,7 +21,7 @@ use crate::admission::{
     limit::address_key,
 };
 
-/// Most bytes of all turns. Clients store by default, so a small board must be able to spare them.
+/// Maximum total size of all turns, in bytes. Clients store by default, so a small board must be able to spare it.
 const BYTES_MAX: usize = 64 << 20;
 
 /// How long a turn is kept after its last use: a conversation survives a night.
@@ -31,16 +31,16 @@ const IDLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const TURN_OVERHEAD_BYTES: usize = 512;
 const ITEM_OVERHEAD_BYTES: usize = 32;
 
-/// What an id stands for: one item of a conversation, or all of them up to a response.
+/// The content stored under an id: one item of a conversation, or all items up to a response.
 #[derive(Debug)]
 pub struct Turn {
     pub items: Vec<Box<RawValue>>,
-    /// Whether a request that uses it must stay in the cluster.
+    /// Whether a request that uses the turn must stay in the cluster.
     pub is_local_only: bool,
 }
 
 impl Turn {
-    /// Returns the memory that it takes.
+    /// Returns the turn's size in memory, in bytes.
     pub fn bytes(&self) -> usize {
         let items: usize = self.items.iter().map(|item| item.get().len() + ITEM_OVERHEAD_BYTES).sum();
         items + TURN_OVERHEAD_BYTES
@@ -54,15 +54,15 @@ pub struct TurnOwner(Identity);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     Verified(Owner),
-    /// `name` is the hash of an API key that the cluster did not issue. It only tells the programs at one address apart:
-    /// unrelated machines send the same placeholder.
+    /// `name` is the hash of an API key that the cluster did not issue. It only distinguishes the programs at one
+    /// address, since unrelated machines send the same placeholder.
     Anonymous {
         address: IpAddr,
         name: Option<u64>,
     },
 }
 
-/// A part of the store that is compared with the others when one must shrink.
+/// Identifies a share of the store. Eviction takes from the largest share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct ShareKey {
     owner: Owner,
@@ -106,7 +106,7 @@ struct Entry {
 #[derive(Default)]
 struct Share {
     bytes: usize,
-    /// The ids of its entries, least recently used first.
+    /// The ids of the share's entries, least recently used first.
     by_use: BTreeSet<(Instant, String)>,
 }
 
@@ -123,7 +123,7 @@ impl Turns {
         }
     }
 
-    /// Returns a turn of this caller, which counts as a use. Another caller's turn is as unknown as none.
+    /// Returns a turn of this caller, and marks it as used. Another caller's turn is treated as unknown.
     pub fn get(&self, owner: TurnOwner, id: &str, now: Instant) -> Option<Arc<Turn>> {
         let mut store = self.lock();
         store.entries.get(id).filter(|entry| entry.owner == owner && entry.is_fresh(now))?;

@@ -1,7 +1,7 @@
-//! Work on large bodies, beside the threads that serve all clients.
+//! Offloads work on large bodies from the threads that serve clients.
 //!
-//! A megabyte of JSON takes a thread some 4 ms, and every other client of that thread would wait for it. So a few threads of
-//! their own read and write what is large; a change of threads is nothing beside that, and too much for what is small.
+//! A megabyte of JSON takes about 4 ms, which would block every other client of that thread. So a few dedicated threads
+//! decode and encode large bodies. The thread switch is negligible for those, but too costly for small ones.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -14,42 +14,43 @@ use std::{
 
 use tokio::sync::oneshot;
 
-/// From so many bytes of JSON on it is done aside: about a millisecond of work.
-const ASIDE_BYTES_MIN: usize = 256 << 10;
+/// Minimum size of JSON that is offloaded, in bytes: about a millisecond of work.
+const OFFLOAD_BYTES_MIN: usize = 256 << 10;
 
-/// Threads for it, where there are as many cores. The process has other work.
+/// Maximum number of threads, which leaves cores for the process's other work.
 const THREADS_MAX: usize = 4;
 
-/// Pieces of work that may wait. Each holds its room among all bodies, which is what bounds their memory.
-const WAITING_MAX: usize = 64;
+/// The capacity of the queue. Each task holds a reservation, so the memory budget bounds their size.
+const QUEUE_MAX: usize = 64;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Whether so many bytes of JSON are handled by the pool.
+/// Whether JSON of this size is handled by the pool.
 pub const fn is_large(json_bytes: usize) -> bool {
-    ASIDE_BYTES_MIN <= json_bytes
+    OFFLOAD_BYTES_MIN <= json_bytes
 }
 
-/// Does what reads or writes so many bytes of JSON: here where they are few, else aside. Dropped, the work is done all the
-/// same, and its outcome lost: it has to own whatever room it needs.
+/// Runs `work` that decodes or encodes `json_bytes` of JSON: inline if that is small, else in the pool.
+///
+/// If the future is dropped, the work still runs and its result is discarded, so it must own its memory reservations.
 ///
 /// # Panics
-/// The work does.
+/// If `work` panics.
 pub async fn run<T: Send + 'static>(json_bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
     if !is_large(json_bytes) {
         return work();
     }
     let (done, outcome) = oneshot::channel();
-    // Who waited may have gone away meanwhile.
+    // The caller may have been cancelled meanwhile.
     let work: Work = Box::new(move || drop(done.send(work())));
-    if let Err(work) = hand_over(work) {
+    if let Err(work) = submit(work) {
         work();
     }
     outcome.await.expect("the work ends with its outcome unless it panics")
 }
 
-/// Gives work to the threads; it comes back where they have enough, or where there are none.
-fn hand_over(work: Work) -> Result<(), Work> {
+/// Queues `work` for the pool. Returns it if the queue is full, or there are no threads.
+fn submit(work: Work) -> Result<(), Work> {
     static THREADS: OnceLock<Option<SyncSender<Work>>> = OnceLock::new();
     match THREADS.get_or_init(start) {
         Some(threads) => threads.try_send(work).map_err(|error| match error {
@@ -59,24 +60,24 @@ fn hand_over(work: Work) -> Result<(), Work> {
     }
 }
 
-/// Starts the threads, which live as long as the process. `None` where the system gives none.
+/// Starts the threads, which live as long as the process. Returns `None` if none can be spawned.
 fn start() -> Option<SyncSender<Work>> {
-    let (sender, receiver) = sync_channel(WAITING_MAX);
+    let (sender, receiver) = sync_channel(QUEUE_MAX);
     let receiver = Arc::new(Mutex::new(receiver));
     let count = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let started = (0..count).filter(|number| {
         let receiver = Arc::clone(&receiver);
         let name = format!("lineside-json-{number}");
-        thread::Builder::new().name(name).spawn(move || work_off(&receiver)).is_ok()
+        thread::Builder::new().name(name).spawn(move || run_worker(&receiver)).is_ok()
     });
     (started.count() > 0).then_some(sender)
 }
 
-fn work_off(receiver: &Mutex<Receiver<Work>>) {
+fn run_worker(receiver: &Mutex<Receiver<Work>>) {
     loop {
         let next = receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(work) = next else { return };
-        // Whoever waits for it panics in its place.
+        // The waiting caller panics instead of this thread.
         drop(catch_unwind(AssertUnwindSafe(work)));
     }
 }
@@ -92,25 +93,25 @@ mod tests {
     async fn what_is_large_is_done_on_another_thread_and_what_is_small_here() {
         let _not_full = QUEUE.lock().await;
         let thread_of = |bytes| run(bytes, || thread::current().name().map(str::to_owned));
-        assert_eq!(thread_of(ASIDE_BYTES_MIN - 1).await, thread::current().name().map(str::to_owned));
-        let aside = thread_of(ASIDE_BYTES_MIN).await.expect("a name");
-        assert!(aside.starts_with("lineside-json-"), "{aside}");
+        assert_eq!(thread_of(OFFLOAD_BYTES_MIN - 1).await, thread::current().name().map(str::to_owned));
+        let worker = thread_of(OFFLOAD_BYTES_MIN).await.expect("a name");
+        assert!(worker.starts_with("lineside-json-"), "{worker}");
     }
 
     #[tokio::test]
     async fn more_than_may_wait_is_done_all_the_same() {
         let _full = QUEUE.lock().await;
-        let work = (0..4 * WAITING_MAX).map(|number| run(ASIDE_BYTES_MIN, move || number));
+        let work = (0..4 * QUEUE_MAX).map(|number| run(OFFLOAD_BYTES_MIN, move || number));
         let done = futures_util::future::join_all(work).await;
-        assert_eq!(done, (0..4 * WAITING_MAX).collect::<Vec<_>>());
+        assert_eq!(done, (0..4 * QUEUE_MAX).collect::<Vec<_>>());
     }
 
     #[tokio::test]
     async fn a_panic_is_its_callers_and_the_threads_go_on() {
-        let panics = AssertUnwindSafe(run(ASIDE_BYTES_MIN, || panic!("a defect")));
+        let panics = AssertUnwindSafe(run(OFFLOAD_BYTES_MIN, || panic!("a defect")));
         assert!(futures_util::FutureExt::catch_unwind(panics).await.is_err());
         for _ in 0..2 * THREADS_MAX {
-            assert_eq!(run(ASIDE_BYTES_MIN, || 7).await, 7);
+            assert_eq!(run(OFFLOAD_BYTES_MIN, || 7).await, 7);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Authentication and permissions. Knows no socket.
+//! Authentication and permissions, without I/O.
 //!
-//! A caller is the certificate that it shows (QUIC, HTTPS), else the API key that it sends, else its address.
+//! A caller is identified by its certificate (QUIC, HTTPS), else by its API key, else by its address.
 
 mod delegation;
 mod login;
@@ -44,59 +44,59 @@ pub use delegation::{Delegation, KeyRequest};
 pub(crate) use login::Logins;
 pub use login::{LOGIN_LIFETIME, Session};
 pub use login_call::{LoginRequest, LoginResponse};
-use permission::OFFERED;
 pub use permission::Permission;
+use permission::UI_ACTIONS;
 pub(crate) use ring::KeyRing;
 pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
 
-/// How `Authorization` carries a key.
+/// The `Authorization` scheme that carries a key.
 const BEARER: &str = "bearer ";
 
-/// Begins the name of a sub-protocol of WebSocket that carries a key.
+/// The prefix of a WebSocket subprotocol that carries a key.
 const KEY_PROTOCOL: &[u8] = b"lineside-key.";
 
-/// Name of the rejection of whoever shows no key, or none that is valid.
+/// The error code for a missing or invalid key.
 const UNAUTHENTICATED: &str = "UNAUTHENTICATED";
 
-/// Who asks.
+/// The sender of a request.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Where it is; behind a trusted proxy, where that says.
+    /// The caller's address. Behind a trusted proxy, the address that the proxy forwards.
     pub address: IpAddr,
     pub who: Who,
-    /// Under which name it is charged.
+    /// The key under which the rate limits charge the caller.
     pub charged: ClientKey,
-    /// Set while it sends a batch, whose calls the rate limits admit as one request.
+    /// Set while the caller sends a batch, whose calls the rate limits admit as one request.
     pub(crate) batch: Option<Batch>,
-    /// Whether it calls over QUIC: `model_control` is about HTTP and gRPC.
+    /// Whether the caller uses QUIC. `model_control` is a setting for HTTP and gRPC.
     pub(crate) is_peer: bool,
-    /// What its request says about leaving the cluster.
+    /// The request's own restrictions on leaving the cluster.
     egress: Egress,
 }
 
-/// Who vouches for a caller.
+/// How a caller is authenticated.
 #[derive(Clone, Debug)]
 pub enum Who {
-    /// Nobody.
+    /// No verified credentials.
     Anonymous,
-    /// A key of the cluster, which is valid.
+    /// A valid API key of the cluster.
     Key(Arc<ApiKey>),
     /// A certificate of the cluster.
     Certificate(Arc<PeerIdentity>),
-    /// This process, for the maker of a job, or another gateway, for whoever asked it.
+    /// This process on behalf of a job's owner, or another gateway on behalf of its client.
     Internal { owner: Owner, is_operator: bool },
 }
 
-/// Where a connection comes from.
+/// The remote end of a connection.
 #[derive(Clone, Debug)]
 pub struct Origin {
-    /// The other end of the socket.
+    /// The socket's peer address.
     pub address: IpAddr,
-    /// The certificate that it showed by TLS.
+    /// The TLS client certificate.
     pub certificate: Option<Arc<PeerIdentity>>,
 }
 
-/// As a log names it.
+/// Formats the caller for logs.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
@@ -110,20 +110,20 @@ impl fmt::Display for Caller {
 /// Authenticates callers and decides what they may do.
 pub struct Auth {
     config: LiveConfig,
-    /// By which keys expire: never before this software was built.
+    /// The clock for key expiry. It is never earlier than the build time.
     clock: Clock,
     pub keys: Arc<ArcSwap<KeyRing>>,
-    /// Counts the lists of keys; 0 before the first.
+    /// The number of key lists that have been set; 0 before the first.
     pub keys_changed: watch::Sender<u64>,
-    /// One list of keys after the other: each carries over the counts of the one before.
+    /// Serialises key updates, since each carries over the rate limit state of the previous one.
     updating: Mutex<()>,
-    /// Keys of this process alone, for the web UI.
+    /// The web UI's keys, which are valid only in this process.
     login: Logins,
-    /// Attempts with invalid keys.
+    /// Limits attempts with invalid keys.
     failed_keys: Limiter,
     names: NameHasher,
     rejections: Arc<RejectionCounters>,
-    /// Why every request is rejected.
+    /// Once set, every request is rejected with this reason.
     shut: OnceLock<&'static str>,
 }
 
@@ -148,40 +148,41 @@ impl Auth {
         }
     }
 
-    /// Puts other keys in force, at once and for every connection, those that are open too. A key that has a limit of its
-    /// own keeps its count while that limit stays the same.
+    /// Replaces the API keys, immediately and for open connections too. A key with its own rate limit keeps its usage
+    /// while that limit is unchanged.
     ///
-    /// Whoever runs a gateway gives it the keys of the trust list at its start, and again whenever another list is in force:
-    /// `auth.set_keys(trust.keys().to_vec())`, with [`Trust::keys`](lineside_certs::Trust::keys). Until then no key is
-    /// valid. A list that is taken in time makes a revocation reach every gateway within five seconds.
+    /// Call this at startup and whenever the trust list changes: `auth.set_keys(trust.keys().to_vec())`, with
+    /// [`Trust::keys`](lineside_certs::Trust::keys). No key is valid before the first call. If each list is applied
+    /// promptly, a revocation reaches every gateway within five seconds.
     pub fn set_keys(&self, keys: Vec<ApiKey>) {
-        let _one_at_a_time = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.updating.lock().unwrap_or_else(PoisonError::into_inner);
         let next = KeyRing::new(keys, &self.keys.load());
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);
     }
 
-    /// From now on every request is rejected for this reason, over HTTP and QUIC, until the process ends: the cluster
-    /// has taken this member out, and what it answers is nobody's word. Health and metrics still answer.
+    /// Rejects every further request with this reason, over HTTP and QUIC, until the process exits.
+    ///
+    /// This is for a member that the cluster has removed, whose responses are no longer authoritative. Health checks
+    /// and metrics are still served.
     pub fn shut(&self, why: &'static str) {
-        let _the_first_reason_stays = self.shut.set(why);
+        let _already_set = self.shut.set(why);
     }
 
     pub fn is_open(&self) -> Result<(), Fault> {
         self.shut.get().map_or(Ok(()), |why| Err(Fault::new(FaultCode::Draining, *why)))
     }
 
-    /// Forgets keys and addresses that have their full quotas again.
+    /// Evicts the buckets of keys and addresses whose quota is full again.
     pub(crate) fn forget_idle(&self) {
         self.keys.load().forget_idle();
         self.failed_keys.forget_idle();
     }
 
-    /// Who sends a request with this head.
+    /// Authenticates the sender of a request.
     ///
     /// # Errors
-    /// 401: a key is needed and none is there, or the one that is there is not valid. 429: this address has shown more of
-    /// those than it may.
+    /// 401 if a required key is missing, or the key is invalid. 429 if the address has presented too many invalid keys.
     pub fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Rejection> {
         let config = self.config.get();
         let address = proxies::client(origin.address, headers, &config.trusted_proxies);
@@ -191,18 +192,18 @@ impl Auth {
         if let Some(peer) = &origin.certificate {
             return caller(Who::Certificate(Arc::clone(peer)), ClientKey::Peer(peer.node));
         }
-        let shown = shown(headers);
-        if let Some(text) = shown.filter(|text| text.starts_with(API_KEY_MARK.as_bytes())) {
+        let presented_key = presented_key(headers);
+        if let Some(text) = presented_key.filter(|text| text.starts_with(API_KEY_MARK.as_bytes())) {
             let key = self.keys.load().find(text, seconds(self.clock.now()));
             let key = key.or_else(|| self.find_login(text, origin, headers));
-            let key = key.map_or_else(|| Err(self.not_valid(address)), Ok)?;
+            let key = key.map_or_else(|| Err(self.invalid_key(address)), Ok)?;
             let charged = ClientKey::Key(*key.id);
             return caller(Who::Key(key), charged);
         }
-        match (config.keys, shown) {
+        match (config.keys, presented_key) {
             (KeysMode::Required, _) => {
                 self.rejections.caller(Reason::NoKey);
-                Err(needed())
+                Err(missing_key())
             }
             (KeysMode::Optional, Some(name)) => {
                 let address = machine_key(address);
@@ -213,7 +214,7 @@ impl Auth {
         }
     }
 
-    /// Whoever it is that asks for what everybody may see: no key is looked at.
+    /// Returns an anonymous caller for a public endpoint, without checking any key.
     pub fn anybody(&self, origin: &Origin, headers: &HeaderMap) -> Caller {
         let address = proxies::client(origin.address, headers, &self.config.get().trusted_proxies);
         let charged = ClientKey::Address(machine_key(address));
@@ -227,7 +228,7 @@ impl Auth {
         }
     }
 
-    /// Who calls over QUIC.
+    /// Returns the caller of a QUIC connection.
     pub fn peer(&self, peer: &Arc<PeerIdentity>, address: IpAddr) -> Caller {
         let charged = ClientKey::Peer(peer.node);
         Caller {
@@ -240,8 +241,9 @@ impl Auth {
         }
     }
 
-    /// Which key draws a call to one node: its own, else its client where that is set. Every gateway has the same word for a
-    /// client: a key's id, a certificate's, an address.
+    /// Returns a call's affinity key: `own`, or else the client's identity under rendezvous balancing.
+    ///
+    /// That identity is the same at every gateway: the id of a key or certificate, or an address.
     pub fn affinity(&self, caller: &Caller, own: Option<String>) -> Option<String> {
         if own.is_some() || self.config.get().balancing != Policy::Rendezvous {
             return own;
@@ -253,13 +255,13 @@ impl Auth {
         })
     }
 
-    /// Whether the caller may do this, with this model.
+    /// Checks that the caller has `permission` for `model`.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, with what the caller lacks; `DRAINING` from a gateway that was shut.
+    /// `PERMISSION_DENIED`, naming what the caller lacks, or `DRAINING` after [`Self::shut`].
     pub fn may(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
         self.is_open()?;
-        let allowed = self.judge(caller, permission, model);
+        let allowed = self.check_permission(caller, permission, model);
         if allowed.is_err() {
             self.rejections.caller(Reason::NotAllowed);
             let from = caller.address;
@@ -269,12 +271,12 @@ impl Auth {
         allowed
     }
 
-    /// The same for whoever is only shown what it may: nothing is rejected, so nothing is counted.
+    /// Returns whether the caller has `permission`, for filtering what it is shown. Counts no rejection.
     pub fn allows(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> bool {
-        self.judge(caller, permission, model).is_ok()
+        self.check_permission(caller, permission, model).is_ok()
     }
 
-    /// Whether the caller may see who sent other requests, and their error messages.
+    /// Whether the caller may see the clients and error messages of other requests.
     pub fn sees_clients(&self, caller: &Caller) -> bool {
         // A command on a member's machine has that member's identity, and can read its access log anyway.
         let is_member =
@@ -282,19 +284,19 @@ impl Auth {
         is_member || self.allows(caller, Permission::Pictures, None)
     }
 
-    /// The methods that change something, or show what others sent, and that a caller may call.
+    /// Returns the caller's privileged methods: those that change state or reveal other callers' data.
     pub fn changes_of(&self, caller: &Caller) -> Vec<&'static str> {
-        let allowed = OFFERED.into_iter().filter(|permission| self.allows(caller, *permission, None));
+        let allowed = UI_ACTIONS.into_iter().filter(|permission| self.allows(caller, *permission, None));
         allowed.flat_map(Permission::methods).copied().collect()
     }
 
-    /// All rights of a caller, by the names of their methods.
+    /// Returns the names of all methods that the caller may call.
     pub fn rights_of(&self, caller: &Caller) -> Vec<&'static str> {
         let allowed = Permission::ALL.into_iter().filter(|permission| self.allows(caller, *permission, None));
         allowed.flat_map(Permission::methods).copied().collect()
     }
 
-    /// Whether the key that a caller came with is valid still: a WebSocket or a stream can outlive it.
+    /// Whether the caller's key is still valid. A WebSocket or a stream can outlive its key.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
             Who::Key(key) => self.keys.load().has(key, seconds(self.clock.now())) || self.is_login(key),
@@ -308,7 +310,12 @@ impl Auth {
         self.keys.load().get(id, now).or_else(|| self.login.get(id, now))
     }
 
-    fn judge(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
+    fn check_permission(
+        &self,
+        caller: &Caller,
+        permission: Permission,
+        model: Option<&str>,
+    ) -> Result<(), Fault> {
         let control = self.config.get().model_control;
         if permission.changes() && control == ModelControl::Off && !caller.is_peer {
             return denied(format!(
@@ -317,7 +324,7 @@ impl Auth {
             ));
         }
         match &caller.who {
-            Who::Anonymous | Who::Internal { .. } if permission.is_operators() => denied(format!(
+            Who::Anonymous | Who::Internal { .. } if permission.is_operator_only() => denied(format!(
                 "{0} needs an API key that names it; on the CA host: lineside keys create --name NAME \
                  --method {0}",
                 permission.name()
@@ -340,17 +347,18 @@ impl Auth {
             Who::Key(_) if matches!(permission, Permission::AllJobs | Permission::Stations) && caller.is_scoped() => {
                 denied(format!("{} is not allowed for a key that is limited to some models", permission.name()))
             }
-            Who::Key(key) => key_may(key, permission, model),
-            Who::Certificate(_) if control == ModelControl::Open && !permission.is_operators() => Ok(()),
-            Who::Certificate(peer) => role_may(peer.role, permission),
+            Who::Key(key) => check_key(key, permission, model),
+            Who::Certificate(_) if control == ModelControl::Open && !permission.is_operator_only() => Ok(()),
+            Who::Certificate(peer) => check_role(peer.role, permission),
         }
     }
 
-    /// The rejection of a key that is not valid. One text for all reasons: whoever guesses learns nothing. A key that is
-    /// valid is let in from an address that has tried too many others: machines behind one router do not shut each other
-    /// out.
-    fn not_valid(&self, address: IpAddr) -> Rejection {
-        if let Err(limited) = self.count_guess(address) {
+    /// Returns the rejection for an invalid key. The message is the same for all causes, so that guessing reveals
+    /// nothing.
+    ///
+    /// A valid key is accepted even from a throttled address, so machines behind one router cannot lock each other out.
+    fn invalid_key(&self, address: IpAddr) -> Rejection {
+        if let Err(limited) = self.count_invalid_key(address) {
             return limited;
         }
         let text = "the API key is not valid here: it is not known, was revoked, or has expired; on the CA \
@@ -359,8 +367,8 @@ impl Auth {
         Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
     }
 
-    /// Counts a key or login code that is not valid, and fails once the address has shown too many.
-    fn count_guess(&self, address: IpAddr) -> Result<(), Rejection> {
+    /// Counts an invalid key or login code, and fails once the address has presented too many.
+    fn count_invalid_key(&self, address: IpAddr) -> Result<(), Rejection> {
         self.rejections.caller(Reason::KeyNotValid);
         let charged = self.failed_keys.charge(ClientKey::Address(address_key(address)), 1);
         charged.map(drop).map_err(|limited| {
@@ -370,37 +378,39 @@ impl Auth {
     }
 }
 
-/// The rejection of whoever shows no key where one is needed.
-fn needed() -> Rejection {
+/// Returns the rejection for a request that lacks a required key.
+fn missing_key() -> Rejection {
     let text = "an API key is needed here: send one as X-Api-Key or as Authorization: Bearer; on the CA \
                 host, `lineside keys create --name NAME` makes one";
     Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
 }
 
-/// The key, or the name, that a head shows: what is a key of a cluster before what is a name, `X-Api-Key` before
+/// Returns the key or unverified name in the headers. A cluster key takes precedence over a name, and `X-Api-Key` over
 /// `Authorization`.
-fn shown(headers: &HeaderMap) -> Option<&[u8]> {
+fn presented_key(headers: &HeaderMap) -> Option<&[u8]> {
     let own = headers.first(&headers::API_KEY).map(|value| value.as_bytes().trim_ascii());
     let bearer = headers.first(&header::AUTHORIZATION).and_then(|value| {
         let (scheme, text) = value.as_bytes().split_at_checked(BEARER.len())?;
         scheme.eq_ignore_ascii_case(BEARER.as_bytes()).then(|| text.trim_ascii())
     });
-    // A browser lets a page set no other header of a request for a WebSocket.
-    let offered = headers.has(&header::SEC_WEBSOCKET_PROTOCOL).then(|| offered(headers)).flatten();
+    // Browsers let a page set no other header on a WebSocket request.
+    let subprotocol_key =
+        headers.has(&header::SEC_WEBSOCKET_PROTOCOL).then(|| subprotocol_key(headers)).flatten();
     let is_key = |text: &&[u8]| text.starts_with(API_KEY_MARK.as_bytes());
-    let shown = own.filter(is_key).or_else(|| bearer.filter(is_key)).or(offered).or(own).or(bearer);
-    shown.filter(|text| !text.is_empty())
+    let presented_key =
+        own.filter(is_key).or_else(|| bearer.filter(is_key)).or(subprotocol_key).or(own).or(bearer);
+    presented_key.filter(|text| !text.is_empty())
 }
 
-/// The key among the sub-protocols of a WebSocket.
-fn offered(headers: &HeaderMap) -> Option<&[u8]> {
+/// Returns the key among the offered WebSocket subprotocols.
+fn subprotocol_key(headers: &HeaderMap) -> Option<&[u8]> {
     let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
     let mut names = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     names.find_map(|name| name.trim_ascii().strip_prefix(KEY_PROTOCOL))
 }
 
-/// What a key's own words allow. A list of models is asked for without one, and has those that the key may use.
-fn key_may(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
+/// Checks a key's methods and models. A listing names no model, and is filtered by the key's scope instead.
+fn check_key(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
     let name = &key.name;
     let id = ApiKeyId(*key.id);
     if !permission.methods().iter().any(|method| key.may_call(method)) {
@@ -424,9 +434,9 @@ fn key_may(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<
     }
 }
 
-fn role_may(role: Role, permission: Permission) -> Result<(), Fault> {
+fn check_role(role: Role, permission: Permission) -> Result<(), Fault> {
     let may = match permission {
-        // No calls between members, so not in their table; or orders that a node takes from itself alone.
+        // These are not calls between members, so the role table lacks them, or a node accepts them only from itself.
         Permission::Logging
         | Permission::Cordon
         | Permission::Drain
@@ -435,7 +445,7 @@ fn role_may(role: Role, permission: Permission) -> Result<(), Fault> {
         | Permission::Keys => role == Role::Admin,
         // A member has records and jobs on its disk.
         Permission::Records | Permission::Correct | Permission::AllJobs => role != Role::Client,
-        // Certificates were issued before there was this right.
+        // Existing certificates may predate this permission.
         Permission::Stations => {
             return denied(format!(
                 "no certificate may call {}: use `lineside login --role engineer`",

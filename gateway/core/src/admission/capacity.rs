@@ -17,10 +17,10 @@ use super::{
     limit::{Client, ClientKey, Overload, Shares, address_key, network_key},
     rejections::RejectionCounters,
 };
-use crate::{config::LiveConfig, errors::spread};
+use crate::{config::LiveConfig, errors::with_jitter};
 
 /// Retry-After while all permits are taken: most requests take less, so some are free by then.
-const CROWDED_RETRY_MS: u64 = 500;
+const OVERLOAD_RETRY_MS: u64 = 500;
 
 /// Permits beyond `in_flight_max` for the models in `line_models`.
 const LINE_PERMITS: usize = 16;
@@ -36,12 +36,12 @@ pub struct CapacityGauges {
 pub struct Capacity {
     config: LiveConfig,
     in_flight: Shares,
-    /// The [`LINE_PERMITS`] that are taken.
+    /// How many of the [`LINE_PERMITS`] are in use.
     line_in_flight: AtomicUsize,
     connections: AtomicUsize,
     /// Connections by address: at most one entry per connection. Locked when one opens or closes.
     by_address: Mutex<HashMap<u128, usize>>,
-    /// Of this process, so that clients cannot choose whose share they use.
+    /// Random per process, so that clients cannot choose which share they use.
     secret: RandomState,
     gauges: CapacityGauges,
     rejections: Arc<RejectionCounters>,
@@ -69,18 +69,19 @@ impl Capacity {
     /// Takes a permit for one request of this client.
     ///
     /// # Errors
-    /// `BUSY`, at once: there is none.
+    /// `BUSY`, without waiting, if no permit is available.
     pub fn enter(self: &Arc<Self>, client: ClientKey) -> Result<Permit, Fault> {
         self.enter_for(client, || None)
     }
 
-    /// The same for a request whose `model` may have line priority. That is looked up only when there is no permit.
+    /// Like [`Self::enter`], for a request whose `model` may have line priority. The model is looked up only when no
+    /// ordinary permit is left.
     pub(crate) fn enter_for<'a>(
         self: &Arc<Self>,
         client: ClientKey,
         model: impl FnOnce() -> Option<&'a str>,
     ) -> Result<Permit, Fault> {
-        let client = self.sharer(client);
+        let client = self.share_key(client);
         let client = match self.in_flight.try_acquire(client) {
             Ok(()) => Some(client),
             Err(_) if self.is_line(model()) && take(&self.line_in_flight, LINE_PERMITS) => None,
@@ -103,12 +104,13 @@ impl Capacity {
         self.gauges.in_flight.dec();
     }
 
-    /// Rejects a request whose body would be read in vain. It takes no permit, so that a slow body blocks nobody.
+    /// Checks that a permit is available, so that no body is read in vain. Takes none, so a slow body blocks no other
+    /// request.
     pub fn has_room(&self, client: ClientKey) -> Result<(), Fault> {
         self.has_room_for(client, || None)
     }
 
-    /// The same for a request whose `model` may have line priority.
+    /// Like [`Self::has_room`], for a request whose `model` may have line priority.
     pub(crate) fn has_room_for<'a>(
         &self,
         client: ClientKey,
@@ -117,11 +119,11 @@ impl Capacity {
         if self.in_flight.is_uncontended() || self.is_line(model()) {
             return Ok(());
         }
-        self.in_flight.has_room(self.sharer(client)).map_err(|overload| self.overload(overload))
+        self.in_flight.has_room(self.share_key(client)).map_err(|overload| self.overload(overload))
     }
 
     /// The client whose share of the permits a request uses. An unverified client also counts for its network.
-    fn sharer(&self, client: ClientKey) -> Client {
+    fn share_key(&self, client: ClientKey) -> Client {
         let own = self.secret.hash_one(client);
         let group = match client {
             ClientKey::Address(address) if network_key(address) == address => own,
@@ -148,13 +150,13 @@ impl Capacity {
                  (in_flight_max) for other clients; wait for responses before you send more"
             ),
         };
-        Fault::new(FaultCode::Busy, text).retry_after_ms(spread(CROWDED_RETRY_MS, rand::random()))
+        Fault::new(FaultCode::Busy, text).retry_after_ms(with_jitter(OVERLOAD_RETRY_MS, rand::random()))
     }
 
     /// Takes a permit for one connection from this address.
     ///
     /// # Errors
-    /// There is none; the text says which setting allows no more.
+    /// A connection limit is reached. The message names the setting.
     pub fn connect(self: &Arc<Self>, from: IpAddr) -> Result<Connection, &'static str> {
         let from = address_key(from);
         let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
@@ -171,7 +173,7 @@ impl Capacity {
         Ok(Connection { capacity: Arc::clone(self), from: Some(from) })
     }
 
-    /// Returns a permit beyond the limits, for a health check. The caller bounds their number and their time.
+    /// Returns a permit beyond the limits, for a health check. The caller bounds their number and duration.
     pub fn connect_probe(self: &Arc<Self>) -> Connection {
         Connection { capacity: Arc::clone(self), from: None }
     }
@@ -210,7 +212,7 @@ impl Drop for Permit {
 /// The permit for one connection, released when dropped.
 pub struct Connection {
     capacity: Arc<Capacity>,
-    /// `None` if it is not counted.
+    /// The client's address key, or `None` if the connection is not counted.
     from: Option<u128>,
 }
 

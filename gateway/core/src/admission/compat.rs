@@ -35,10 +35,10 @@ pub struct LoginCode {
     pub is_engineer: bool,
 }
 
-/// For whom a code was made.
+/// The user that a code was issued to.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Operator {
-    /// For the log and for corrections.
+    /// The user's name, for the log and for corrections.
     pub name: String,
     /// `lineside login` was given the passphrase of the CA key.
     pub has_passphrase: bool,

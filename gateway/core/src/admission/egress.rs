@@ -10,19 +10,19 @@ use crate::errors::invalid;
 
 const LOCAL_ONLY: HeaderName = HeaderName::from_static("x-lineside-local-only");
 
-/// Gateways that forward one request at most: a line, its site and a server room. It ends loops.
+/// Maximum number of gateways that forward one request: a line, its site and a server room. This ends routing loops.
 const HOPS_MAX: u8 = 3;
 
-/// What a request says about leaving.
+/// A request's restrictions on leaving the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Egress {
     pub is_local_only: bool,
-    /// Gateways that have forwarded it.
+    /// The number of gateways that have forwarded the request.
     pub hops: u8,
 }
 
 impl Egress {
-    /// Reads the headers. A value that cannot be read forbids leaving.
+    /// Reads the restrictions from the headers. A malformed value forbids leaving.
     pub fn of(headers: &HeaderMap) -> Self {
         if !headers.keys().any(|name| name == HOPS || is_mark(name)) {
             return Self::default();
@@ -37,13 +37,13 @@ impl Egress {
         }
     }
 
-    /// Returns the headers from which [`Self::of`] reads the same.
+    /// Encodes the restrictions as headers, the inverse of [`Self::of`].
     pub fn headers(self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
         let local_only = self.is_local_only.then_some((LOCAL_ONLY, HeaderValue::from_static("1")));
         local_only.into_iter().chain((self.hops > 0).then(|| (HOPS, u16::from(self.hops).into())))
     }
 
-    /// The same as a job stores them.
+    /// Returns [`Self::headers`] in the form that a job stores.
     pub fn stored(self) -> impl Iterator<Item = (String, String)> {
         self.headers().filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
     }
@@ -53,7 +53,7 @@ impl Egress {
         LOCAL_ONLY == name || HOPS == name
     }
 
-    /// The same, and local-only if `is_local_only`.
+    /// Adds the local-only restriction if `is_local_only`.
     #[must_use]
     pub const fn forbid(self, is_local_only: bool) -> Self {
         Self { is_local_only: self.is_local_only || is_local_only, ..self }

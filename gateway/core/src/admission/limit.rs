@@ -11,8 +11,8 @@
 //! The first three are charged in this order, without refunds. A request that the model's limit rejects still counts
 //! for its client, and one that the client's limit rejects uses none of the model's shared quota.
 //!
-//! **A lone client that waits as long as it is told is admitted.** A request is charged in stages, as its head, its body
-//! and its items are read. Each stage is decided on the cost so far, as if the earlier ones had taken nothing: it needs
+//! **A lone client that honours `Retry-After` is admitted.** A request is charged in stages, as its head, its body and
+//! its items are read. Each stage is decided on the cost so far, as if the earlier ones had taken nothing: it needs
 //! that many tokens, or a full bucket if they exceed the burst. The wait of a rejection covers all three limits.
 //!
 //! A request can be rejected before its items are counted, since the body of a client without tokens is not read. Only
@@ -112,7 +112,7 @@ impl ClientKey {
     /// Identifies the client's share of a busy link. Clients whose numbers collide use one share.
     pub(crate) const fn link_share(self) -> u64 {
         let wide = match self {
-            // Anybody can invent names, so those of one address have at most 16 shares.
+            // Clients can invent names, so those of one address have at most 16 shares.
             Self::Name { name, address } => address ^ ((1 + name as u128 % 16) << 56),
             Self::Address(address) => address,
             Self::Peer(node) => u128::from_le_bytes(*node.as_bytes()),
@@ -182,7 +182,7 @@ fn quota_of_setting(rate: f64, burst: Option<NonZeroU32>) -> Option<Quota> {
     Some(Quota::with_period(interval)?.allow_burst(burst.unwrap_or(one_second)))
 }
 
-/// What one stage of a request asks of a bucket.
+/// The tokens that one stage of a request needs from a bucket.
 #[derive(Clone, Copy)]
 struct Demand {
     client: ClientKey,
@@ -237,10 +237,10 @@ impl<C: Clock + Clone> Limiter<C> {
         Ok(Allowance::new(self.limit, self.quota, granted + remaining, Duration::ZERO))
     }
 
-    /// Asks governor for the request's cost so far, up to the burst. Returns the tokens granted, and those that remain.
+    /// Checks the request's cost so far with governor, up to the burst. Returns the tokens granted and remaining.
     fn decide(&self, demand: Demand, count: Option<u64>) -> Result<(u32, u32), RateLimited> {
         let charge = Charge { client: demand.client, count, paid: self.replenish_time(demand.paid) };
-        let ask = |tokens: NonZeroU32| match self
+        let check_tokens = |tokens: NonZeroU32| match self
             .limiter
             .check_key_n(&charge, tokens)
             .expect("no more than the burst")
@@ -253,9 +253,9 @@ impl<C: Clock + Clone> Limiter<C> {
         let total =
             NonZeroU32::new(u32::try_from(demand.total()).unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN);
         let tokens = total.min(self.quota.burst_size());
-        match ask(tokens) {
+        match check_tokens(tokens) {
             Err(_) if tokens.get() > 1 && self.store.is_waived(demand.client, demand.paid == 0) => {
-                ask(NonZeroU32::MIN)
+                check_tokens(NonZeroU32::MIN)
             }
             decision => decision,
         }

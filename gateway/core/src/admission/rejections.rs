@@ -16,11 +16,11 @@ use super::limit::{Limit, Overload};
 /// Why a caller was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// It shows no key, where one is needed.
+    /// A required key is missing.
     NoKey,
-    /// The key that it shows is not known, was revoked or has ended.
+    /// The key is unknown, revoked or expired.
     KeyNotValid,
-    /// It may not do what it asks for.
+    /// The caller lacks the permission.
     NotAllowed,
 }
 
@@ -39,14 +39,13 @@ impl Reason {
 /// The limits, in the order of their counters.
 const LIMITS: [Limit; 4] = [Limit::Client, Limit::ClientBytes, Limit::Model, Limit::FailedKeys];
 
-/// Who and what was rejected.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionCounters {
     callers: [AtomicU64; Reason::ALL.len()],
     limits: [AtomicU64; LIMITS.len()],
-    /// All places were taken.
+    /// Rejections because all permits were in use.
     full: AtomicU64,
-    /// The client had its share of them.
+    /// Rejections because the client had reached its fair share.
     share: AtomicU64,
 }
 

@@ -12,11 +12,11 @@ use serde_json::value::RawValue;
 
 use super::split::{Kind, RankingOptions};
 
-/// Most scores that a node reports for one request.
+/// Maximum number of scores that a node reports for one request.
 const SCORES_MAX: usize = 64;
 
 /// The reply to a chunk, and the rows that it is for.
-pub(super) type Part = (Range<usize>, InferReply);
+pub(super) type ChunkReply = (Range<usize>, InferReply);
 
 type Outputs = (Range<usize>, Vec<Tensor>);
 
@@ -44,18 +44,18 @@ struct Rank {
     score: f32,
 }
 
-/// `None` if the replies do not have one result for each row, all of one form. `fail` is the model's word for a table
-/// that does not pass.
+/// Joins the replies. Returns `None` unless they have one result for each row, all of one form. `fail` is the model's
+/// verdict for a table that does not pass.
 pub(super) fn join(
     kind: Kind,
     ranking: RankingOptions,
     fail: Option<&str>,
-    mut parts: Vec<Part>,
+    mut chunks: Vec<ChunkReply>,
 ) -> Option<InferReply> {
-    parts.sort_unstable_by_key(|(rows, _)| rows.start);
-    let mut joined = parts.first()?.1.clone();
-    let mut outputs = Vec::with_capacity(parts.len());
-    for (rows, InferReply { result, payload, report }) in parts {
+    chunks.sort_unstable_by_key(|(rows, _)| rows.start);
+    let mut joined = chunks.first()?.1.clone();
+    let mut outputs = Vec::with_capacity(chunks.len());
+    for (rows, InferReply { result, payload, report }) in chunks {
         if rows.start > 0 {
             add_scores(&mut joined.result.parameters, &result.parameters);
         }
@@ -79,7 +79,7 @@ pub(super) fn join(
     Some(joined)
 }
 
-/// Makes a node's message about a text of a chunk name it by its index in the request.
+/// Rewrites a text's index in a node's message, from its position in the chunk to its position in the request.
 pub(super) fn renumbered(message: &str, first_row: usize) -> Option<String> {
     ["document ", "text "].into_iter().find_map(|noun| {
         let (before, rest) = message.split_once(noun)?;
@@ -90,10 +90,10 @@ pub(super) fn renumbered(message: &str, first_row: usize) -> Option<String> {
 }
 
 /// Concatenates one output of all chunks along its first dimension.
-fn stack(parts: &[Outputs], at: usize) -> Option<Tensor> {
-    let first = parts.first()?.1.get(at)?;
+fn stack(chunks: &[Outputs], at: usize) -> Option<Tensor> {
+    let first = chunks.first()?.1.get(at)?;
     let (mut dims, mut bytes) = (first.shape.dims().to_vec(), Vec::new());
-    for (rows, outputs) in parts {
+    for (rows, outputs) in chunks {
         let output = outputs.get(at)?;
         *dims.first_mut()? = rows.len() as u64;
         if output.shape.dims() != dims.as_slice() || output.datatype != first.datatype {
@@ -105,9 +105,9 @@ fn stack(parts: &[Outputs], at: usize) -> Option<Tensor> {
     Tensor::new(first.name.clone(), first.datatype, dims, bytes.into()).ok()
 }
 
-fn classified(parts: &[Outputs]) -> Option<Classified> {
+fn classified(chunks: &[Outputs]) -> Option<Classified> {
     let mut all = Classified::default();
-    for (rows, outputs) in parts {
+    for (rows, outputs) in chunks {
         all.results.extend(document::<Classified>(outputs)?.results);
         if all.results.len() != rows.end {
             return None;
@@ -116,24 +116,24 @@ fn classified(parts: &[Outputs]) -> Option<Classified> {
     Some(all)
 }
 
-fn table(parts: &[Outputs], fail: Option<&str>) -> Option<Table> {
+fn table(chunks: &[Outputs], fail: Option<&str>) -> Option<Table> {
     let mut all = Table::default();
-    for (rows, outputs) in parts {
-        let part: Table = document(outputs)?;
-        all.rows.extend(part.rows);
+    for (rows, outputs) in chunks {
+        let chunk: Table = document(outputs)?;
+        all.rows.extend(chunk.rows);
         if all.rows.len() != rows.end {
             return None;
         }
         // A table passes only if all its chunks do.
-        let agrees = rows.start == 0 || part.verdict == all.verdict;
-        all.verdict = if agrees { part.verdict } else { Some(fail?.to_owned()) };
+        let agrees = rows.start == 0 || chunk.verdict == all.verdict;
+        all.verdict = if agrees { chunk.verdict } else { Some(fail?.to_owned()) };
     }
     Some(all)
 }
 
-fn ranked(parts: &[Outputs], options: RankingOptions) -> Option<Ranking> {
+fn ranked(chunks: &[Outputs], options: RankingOptions) -> Option<Ranking> {
     let mut all = Ranking::default();
-    for (rows, outputs) in parts {
+    for (rows, outputs) in chunks {
         let Ranking { results, tokens } = document::<Ranking>(outputs)?;
         let is_complete = results.len() == rows.len().min(options.count.unwrap_or(usize::MAX));
         if !is_complete || results.iter().any(|rank| rank.index >= rows.len()) {
@@ -154,16 +154,16 @@ fn ranked(parts: &[Outputs], options: RankingOptions) -> Option<Ranking> {
     Some(all)
 }
 
-/// Adds what a further chunk reports for a route's judgement.
-fn add_scores(all: &mut Parameters, part: &Parameters) {
+/// Merges a further chunk's scores, which a route's escalation rules use.
+fn add_scores(all: &mut Parameters, chunk: &Parameters) {
     use score_report::{CONFIDENCE, INCOMPLETE, SCORES};
     if let (Some(Parameter::Number(lowest)), Some(Parameter::Number(own))) =
-        (all.get_mut(CONFIDENCE), part.get(CONFIDENCE))
+        (all.get_mut(CONFIDENCE), chunk.get(CONFIDENCE))
     {
         *lowest = f64::min(*lowest, *own);
     }
     if let (Some(Parameter::Text(scores)), Some(Parameter::Text(own))) =
-        (all.get_mut(SCORES), part.get(SCORES))
+        (all.get_mut(SCORES), chunk.get(SCORES))
     {
         let each: Vec<&str> = scores.split(',').chain(own.split(',')).filter(|it| !it.is_empty()).collect();
         let is_complete = each.len() <= SCORES_MAX && !each.contains(&INCOMPLETE);

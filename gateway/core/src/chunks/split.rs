@@ -1,4 +1,4 @@
-//! Cuts a request into chunks, whose size follows the run times of those before. Pure.
+//! Splits a request into chunks, sized by the run times of the earlier ones. Pure.
 
 use std::{num::NonZeroUsize, ops::Range};
 
@@ -37,7 +37,7 @@ const GROWTH_MAX: u64 = 8;
 /// How long a table's first chunk runs, in microseconds. It is longer than others, since each reads the whole table.
 const TABLE_TIME_US: i64 = 500_000;
 
-/// The length before an element of a BYTES tensor.
+/// The length prefix of an element of a BYTES tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 pub(super) fn has_many_rows(call: &InferCall) -> bool {
@@ -76,7 +76,7 @@ impl Kind {
     }
 }
 
-/// What a request wants of its ranking. Chunks return logits, by which a node would sort.
+/// A request's ranking options. Chunks return logits, by which a node would sort.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RankingOptions {
     pub(super) count: Option<usize>,
@@ -92,7 +92,7 @@ pub(super) struct Chunk {
     bytes: usize,
 }
 
-/// The most that a chunk holds. Both count: short texts cost by their number, and long ones by their length.
+/// The maximum size of a chunk. Both limits matter: short texts cost by their number, and long ones by their length.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     rows: usize,
@@ -115,7 +115,7 @@ enum Source {
 pub(super) struct Splitter {
     pub(super) kind: Kind,
     pub(super) ranking: RankingOptions,
-    /// What all chunks have in common.
+    /// The template for each chunk's call.
     call: InferCall,
     source: Source,
     rest: Range<usize>,
@@ -143,22 +143,22 @@ struct RerankDocument {
 }
 
 impl Splitter {
-    /// `None` if the request is small, or invalid: a node then says what is wrong with it. `tensor_bytes` are those of
-    /// the smallest chunk of raw tensors.
+    /// Returns `None` if the request is small, or invalid, which a node then reports. `tensor_bytes` is the size of the
+    /// smallest chunk of raw tensors.
     pub(super) fn new(mut call: InferCall, kind: Kind, tensor_bytes: usize) -> Option<Self> {
         let bytes = call.payload.length();
-        // It would say that all chunks are the same call.
+        // The key would mark all chunks as the same call.
         call.context.idempotency_key = None;
         let mut ranking = RankingOptions::default();
         let (source, rows) = match kind {
             Kind::Tensors if bytes <= tensor_bytes.saturating_mul(WHOLE_CHUNKS_MAX) => return None,
             Kind::Tensors | Kind::Embed => tensors(&call)?,
             Kind::Classify | Kind::Rerank => texts(&mut call, kind, &mut ranking)?,
-            // The caller asks for a chunk itself.
+            // The request is itself for a chunk.
             Kind::Table if call.params.parameters.keys().any(|name| name.starts_with("chunk_")) => {
                 return None;
             }
-            // Its first chunk tells how many rows it has.
+            // The reply to the first chunk reports the number of rows.
             Kind::Table => (Source::Table, 1),
         };
         let is_large = match kind {
@@ -230,13 +230,13 @@ impl Splitter {
     /// Sizes further chunks by a finished one, and returns the rows of its reply. `None` if that is a whole table.
     pub(super) fn finished(&mut self, chunk: &Chunk, reply: &mut InferReply) -> Option<Range<usize>> {
         if self.kind == Kind::Table && chunk.rows.start == 0 {
-            // A progress that cannot be read counts as no rows, which fails the join: a part never passes as the whole.
+            // Malformed progress counts as no rows, which fails the join: a partial table never passes as complete.
             self.rest = rest_of_table(&reply.result.parameters.remove(chunks::PROGRESS)?).unwrap_or(0..0);
             self.size.rows = self.rest.start;
             return Some(0..self.rest.start);
         }
         let run_us = reply.report.run_us;
-        // A response from a node's cache took no time, which says nothing about other rows.
+        // A response from a node's cache took no time, so it predicts nothing for other rows.
         if self.kind != Kind::Table && run_us > 0 {
             let target_us = (chunks::RUN_TIME.as_micros() as u64).min(run_us.saturating_mul(GROWTH_MAX));
             let scaled = |count: usize| (count as u64 * target_us / run_us) as usize;
@@ -256,7 +256,7 @@ impl Splitter {
     }
 }
 
-/// Returns the inputs and their rows, if all have as many.
+/// Returns the inputs and their number of rows, if that is the same for all.
 fn tensors(call: &InferCall) -> Option<(Source, usize)> {
     // Top-k classes of an output with one dimension are those of all rows together.
     if !call.params.classification.is_empty() {

@@ -248,14 +248,14 @@ async fn a_set_timeout_a_stuck_model_and_the_limit_each_end_a_request() {
 
 #[tokio::test(start_paused = true)]
 async fn a_route_is_told_of_a_slow_request_only_if_its_deadline_stands() {
-    for (row_ms, limit, is_told) in [(25, LIMIT, false), (25, TIMEOUT, true), (1_000_000, LIMIT, true)] {
+    for (row_ms, limit, is_notified) in [(25, LIMIT, false), (25, TIMEOUT, true), (1_000_000, LIMIT, true)] {
         let (gateway, call) = (gateway(&Nodes::embedding(row_ms, |_, _, reply| Ok(reply))), texts(1000));
         let (now, is_slow) = (Instant::now(), AtomicBool::new(false));
         let transit = Transit::default();
         let large = LargeRequest::new(call.deadline, TIMEOUT, now + limit, false, &transit);
         let outcome = large.infer(&gateway.dispatcher, &call, Some((now + TIMEOUT / 2, &is_slow))).await;
-        assert_eq!((is_slow.into_inner(), outcome.is_err()), (is_told, is_told));
-        assert_eq!(large.deadline() > Instant::now(), !is_told, "a target's time");
+        assert_eq!((is_slow.into_inner(), outcome.is_err()), (is_notified, is_notified));
+        assert_eq!(large.deadline() > Instant::now(), !is_notified, "a target's time");
     }
 }
 
@@ -494,15 +494,15 @@ proptest! {
         let inputs = vec![strings("words", &words), numbers];
         let whole = call(None, &inputs);
         let mut splitter = Splitter::new(whole.clone(), Kind::Tensors, 4).unwrap();
-        let mut parts = Vec::new();
+        let mut replies = Vec::new();
         while let Some(chunk) = splitter.next_chunk(sessions, whole.deadline) {
             prop_assert!(split_pieces(chunk.call.params.inputs.clone(), chunk.call.payload.clone()).is_ok());
             let mut reply = echo(&chunk.call);
-            reply.report.run_us = run_us[parts.len()];
-            parts.push((splitter.finished(&chunk, &mut reply).unwrap(), reply));
+            reply.report.run_us = run_us[replies.len()];
+            replies.push((splitter.finished(&chunk, &mut reply).unwrap(), reply));
         }
-        parts.reverse();
-        let reply = join(Kind::Tensors, splitter.ranking, None, parts).unwrap();
+        replies.reverse();
+        let reply = join(Kind::Tensors, splitter.ranking, None, replies).unwrap();
         prop_assert_eq!(split_tensors(reply.result.outputs, &reply.payload).unwrap(), inputs);
     }
 }

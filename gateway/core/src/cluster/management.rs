@@ -7,9 +7,10 @@ use lineside_wire::{DesiredModel, Fault, ModelName, ModelVersion, NodeId, Rollba
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
+type FaultFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
-/// The cluster's side of it. The gateway has checked the caller, and names it in `by` for the audit log and the history.
+/// The cluster's management operations. The gateway has authorised the caller, and names it in `by` for the audit log
+/// and the history.
 pub trait Management: Sync {
     /// Whether the CA's key is on this machine. Without it, the methods about keys fail.
     fn has_authority(&self) -> bool;
@@ -18,24 +19,29 @@ pub trait Management: Sync {
     fn is_authority_locked(&self) -> BoxFuture<'_, bool>;
 
     /// Lists the API keys, newest first.
-    fn keys(&self) -> Later<'_, Vec<ApiKeyRow>>;
+    fn keys(&self) -> FaultFuture<'_, Vec<ApiKeyRow>>;
 
     /// Creates a key that expires at `end` at the latest, in seconds since 1970.
-    fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> Later<'_, WholeApiKey>;
+    fn create_key(&self, order: ApiKeyOrder, end: u64, by: String) -> FaultFuture<'_, WholeApiKey>;
 
-    /// Revokes a key; one that is gone already is no error.
-    fn revoke_key(&self, id: ApiKeyId, by: String) -> Later<'_, ()>;
+    /// Revokes a key. Succeeds if the key is already gone.
+    fn revoke_key(&self, id: ApiKeyId, by: String) -> FaultFuture<'_, ()>;
 
     /// Returns the versions of a model and their history, if a member that distributes models has had it.
-    fn desired(&self, model: ModelName, deadline: Instant) -> Later<'_, Option<DesiredModel>>;
+    fn desired(&self, model: ModelName, deadline: Instant) -> FaultFuture<'_, Option<DesiredModel>>;
 
     /// Puts another version into service.
-    fn rollback(&self, params: RollbackParams, by: String, deadline: Instant) -> Later<'_, RollbackResult>;
+    fn rollback(
+        &self,
+        params: RollbackParams,
+        by: String,
+        deadline: Instant,
+    ) -> FaultFuture<'_, RollbackResult>;
 
-    /// Finds out what that would do, and changes nothing.
-    fn check_rollback(&self, params: RollbackParams) -> Later<'_, RollbackCheck>;
+    /// Reports what a rollback would do, without changing anything.
+    fn check_rollback(&self, params: RollbackParams) -> FaultFuture<'_, RollbackCheck>;
 
-    /// Returns a reading of each member that responds until the deadline.
+    /// Returns a reading of each member that responds by the deadline.
     fn readings(&self, deadline: Instant) -> BoxFuture<'_, Vec<Reading>>;
 
     /// Returns what the cluster would lack without each member. `now` is in seconds since 1970.
@@ -51,7 +57,7 @@ pub struct RollbackCheck {
     pub version: ModelVersion,
     /// The versions that would be out of service.
     pub rolled_back: Vec<ModelVersion>,
-    /// `None` if the member does not have that version, and so could not load it on trial.
+    /// The result of a trial load; `None` if the member does not have that version.
     pub trial: Option<RollbackTrial>,
 }
 
@@ -59,13 +65,13 @@ pub struct RollbackCheck {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackTrial {
-    /// Why it cannot stand in at all, such as `lacks the task predict`.
+    /// Why the version cannot be used at all, such as `lacks the task predict`.
     pub unusable: Option<String>,
-    /// Which serving pipeline it does not fit, and why.
+    /// Which serving pipeline the version does not fit, and why.
     pub misfit: Option<String>,
-    /// Its words for pass and fail, if they are others. Empty if it gives no verdict.
+    /// The version's words for pass and fail, if they differ. Empty if it gives no verdict.
     pub verdicts: Option<Vec<String>>,
-    /// Which part of an image it was taught on.
+    /// The image region that the version was taught on.
     pub framing: Option<lineside_wire::teaching::Framing>,
 }
 
@@ -74,24 +80,24 @@ pub struct RollbackTrial {
 pub struct Reading {
     pub node: NodeId,
     pub resources: Resources,
-    /// The inferences that its loaded models have run; `None` if it runs none, or did not say.
+    /// The inferences that the member's loaded models have run; `None` if it runs no models, or did not report them.
     pub inferences: Option<u64>,
 }
 
-/// The result of `member.resources`. What the system does not tell is absent.
+/// The result of `member.resources`. Values that the operating system does not report are absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resources {
     pub cores: Option<u32>,
     /// The time of all cores since the machine started, in ticks.
     pub cpu: Option<Usage>,
-    /// In bytes.
+    /// Memory usage, in bytes.
     pub memory: Option<Usage>,
-    /// Of the file system with the data directory, in bytes.
+    /// Usage of the file system that holds the data directory, in bytes.
     pub disk: Option<Usage>,
 }
 
-/// A part of a whole.
+/// The used and total amount of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub used: u64,

@@ -13,10 +13,10 @@ use crate::{
     errors::{invalid, unknown_model, unknown_version},
 };
 
-/// The version that a client means: the one it names, else the latest that is ready, else the latest.
+/// Finds a model's version: the named one, else the latest that is ready, else the latest.
 ///
 /// # Errors
-/// The cluster does not have it.
+/// The cluster does not have the model or the version.
 pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> Result<&'a ModelInfo, Fault> {
     let mut named = models.iter().filter(|model| model.name.as_str() == name);
     let found = match version {
@@ -32,13 +32,13 @@ pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> R
     })
 }
 
-/// Whether a request for the model is answered: it serves, or a node loads it for the first that comes. Clients that ask
-/// before they send one would else wait for each other's.
+/// Whether the model accepts requests: it is ready, or loads on demand. Otherwise clients that check readiness first
+/// would never trigger the load.
 pub fn takes_requests(model: &ModelInfo) -> bool {
     model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
 }
 
-/// How many nodes can write texts by this model now, and one at least.
+/// Returns how many nodes can generate text with this model now, but at least one.
 pub fn nodes_of(cluster: &dyn Cluster, model: &ModelName) -> usize {
     let rows = cluster.members().members;
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
@@ -53,7 +53,7 @@ pub fn has_unknown_tasks(model: &ModelInfo) -> bool {
     model.state != ModelState::Ready && model.tasks.is_empty()
 }
 
-/// Whether the model loads on demand and has not yet, so that nobody knows what it takes.
+/// Whether the model loads on demand and has never been loaded, so that its inputs are unknown.
 pub fn awaits_first_load(model: &ModelInfo) -> bool {
     let is_text = model.engine.as_ref().is_some_and(|engine| engine.text.is_some());
     takes_requests(model) && has_unknown_tasks(model) && model.inputs.is_empty() && !is_text
@@ -61,7 +61,7 @@ pub fn awaits_first_load(model: &ModelInfo) -> bool {
 
 /// Makes one node load a model on demand, with a call without inputs that it rejects once it has loaded the model.
 ///
-/// An order to load would reach every node, also those where an operator has unloaded the model.
+/// A load command would reach every node, including those where an operator has unloaded the model.
 pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: Instant) {
     let params = InferParams {
         model: model.name.clone(),

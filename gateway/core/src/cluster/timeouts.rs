@@ -1,4 +1,4 @@
-//! The models whose last calls have all timed out. `status` reports them, and routes go around them.
+//! Tracks the models whose last calls have all timed out. `status` reports them, and routes bypass them.
 
 use std::{
     collections::BTreeMap,
@@ -16,17 +16,17 @@ use tokio::{sync::Notify, time::Instant};
 /// Timeouts in a row after which a model may be hung. Fewer may be caused by the requests themselves.
 pub(crate) const TIMEOUTS_MAX: u32 = 3;
 
-/// A shorter wait says nothing of the model: any machine pauses that long at times.
+/// A shorter wait is no evidence against the model: any machine pauses that long at times.
 pub(crate) const WAIT_MIN: Duration = Duration::from_millis(250);
 
-/// Between the starts of two probes of one model.
+/// The time between the starts of two probes of one model.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// For how long calls must have timed out before that is reported: under overload, a few do so at one moment.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// After so long without a call, nobody knows whether the model still hangs.
-const FORGOTTEN_AFTER: Duration = Duration::from_mins(5);
+/// A streak expires after this long without a call, since the model may have recovered.
+const STREAK_LIFETIME: Duration = Duration::from_mins(5);
 
 /// The timeouts of one model since its last response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) struct Streak {
 /// The streaks of one gateway. A call times out only for a model that a node has, which bounds them.
 #[derive(Debug, Default)]
 pub struct Timeouts {
-    /// Whether there was ever one: all that a response looks at on most gateways.
+    /// Whether there has ever been a streak. On most gateways, a response reads only this flag.
     is_used: AtomicBool,
     streaks: ArcSwap<BTreeMap<ModelName, Streak>>,
     ended: Notify,
@@ -59,7 +59,7 @@ impl Streak {
 impl Timeouts {
     /// Returns the models that seem to hang.
     pub fn hung(&self, now: Instant) -> Vec<ModelName> {
-        let is_recent = |streak: &Streak| now < streak.tried() + FORGOTTEN_AFTER;
+        let is_recent = |streak: &Streak| now < streak.tried() + STREAK_LIFETIME;
         if !self.streaks.load().values().all(is_recent) {
             self.change(|streaks| streaks.retain(|_, streak| is_recent(streak)));
         }
@@ -76,7 +76,7 @@ impl Timeouts {
         self.is_used.load(Relaxed).then(|| self.streaks.load().get(model).copied()).flatten()
     }
 
-    /// Notes a response of a model's own nodes.
+    /// Records a response from a model's own nodes.
     pub(crate) fn responded(&self, model: &ModelName) {
         if self.of(model).is_some() {
             self.change(|streaks| _ = streaks.remove(model));
@@ -84,7 +84,7 @@ impl Timeouts {
         }
     }
 
-    /// Notes that they gave none to a call that began at `begun`.
+    /// Records the timeout of a call that began at `begun`.
     pub(crate) fn timed_out(&self, model: &ModelName, begun: Instant, now: Instant) {
         let waited = now.saturating_duration_since(begun);
         if waited < WAIT_MIN {
@@ -157,6 +157,6 @@ mod tests {
         let (timeouts, start) = (Timeouts::default(), Instant::now());
         let model: ModelName = "part".parse().unwrap();
         (0..3).for_each(|_| timeouts.timed_out(&model, start, start + WAIT_MIN));
-        assert!(timeouts.hung(start + 2 * FORGOTTEN_AFTER).is_empty() && timeouts.of(&model).is_none());
+        assert!(timeouts.hung(start + 2 * STREAK_LIFETIME).is_empty() && timeouts.of(&model).is_none());
     }
 }

@@ -1,13 +1,13 @@
-//! A range of IP addresses, as the settings name it.
+//! IP address ranges in the settings.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
-/// Addresses with the same first bits, written `10.0.0.0/8`; without a length it is one address.
+/// A network in CIDR notation, such as `10.0.0.0/8`. Without a prefix length it is a single address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
     prefix: u8,
-    /// As a person wrote it, who is shown it again.
+    /// The original text, for display.
     written: String,
 }
 
@@ -17,13 +17,13 @@ impl fmt::Display for Network {
     }
 }
 
-/// A text that names no network.
+/// The error for a string that is not a network.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a network: write an address such as 10.0.0.7, or a network such as 10.0.0.0/8")]
 pub struct InvalidNetwork(String);
 
 impl Network {
-    /// Whether an address belongs to it. An IPv4 address is the same however it is written.
+    /// Whether the network contains `address`. An IPv4-mapped address counts as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         match (self.address, address.to_canonical()) {
@@ -64,7 +64,7 @@ fn read(text: &str) -> Option<Network> {
         return None;
     }
     let address = written.to_canonical();
-    // An IPv4 address within IPv6 has 96 bits before it.
+    // An IPv4-mapped address has a prefix of 96 bits.
     let prefix = if address.is_ipv4() && written.is_ipv6() { prefix.checked_sub(96)? } else { prefix };
     Some(Network { address, prefix, written: text.to_owned() })
 }

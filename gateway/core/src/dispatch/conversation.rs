@@ -1,5 +1,6 @@
-//! Which node wrote the last response of a conversation: it still has all that was said in its memory, and need not read it
-//! anew. A wish, not a promise: where it is gone or busy, another one reads everything.
+//! Tracks which node generated a conversation's last response, and so still has its KV cache.
+//!
+//! This is only a hint: if that node is gone or busy, another one repeats the prefill.
 
 use std::{
     collections::{HashMap, hash_map::DefaultHasher},
@@ -13,17 +14,17 @@ use serde::Deserialize;
 
 use crate::json::bounded::List;
 
-/// Answers that are remembered, twice: those before the last change of generations, and those since. Nodes keep some ten.
-const ANSWERS_MAX: usize = 2_048;
+/// The capacity of each of the two maps in [`Generations`]. A node itself caches about ten conversations.
+const ENTRIES_MAX: usize = 2_048;
 
-/// Most messages that are looked at. Longer conversations are read anew.
+/// Maximum number of messages that are hashed. Longer conversations may repeat the prefill.
 const MESSAGES_MAX: usize = 1_024;
 
-/// What was said, as a hash.
+/// The hashes of a conversation's messages.
 #[derive(Clone, Debug)]
 pub(crate) struct Conversation {
-    /// Up to the last response; `None` before the first.
-    answered: Option<u64>,
+    /// The hash up to the last response; `None` before the first.
+    prefix_hash: Option<u64>,
     all: DefaultHasher,
 }
 
@@ -72,34 +73,34 @@ fn add(hasher: &mut DefaultHasher, role: &str, text: &str) {
 }
 
 impl Conversation {
-    /// Reads the messages; `None` where they cannot be read, which the node will tell.
+    /// Hashes the messages. Returns `None` if they are malformed, which the node reports.
     pub(crate) fn of(model: &ModelName, messages: &str) -> Option<Self> {
         let messages = serde_json::from_str::<List<Message, MESSAGES_MAX>>(messages).ok()?.0;
-        let last_answer = messages.iter().rposition(|message| message.role == "assistant");
+        let last_response = messages.iter().rposition(|message| message.role == "assistant");
         let mut all = DefaultHasher::new();
         model.as_str().hash(&mut all);
-        let mut answered = None;
+        let mut prefix_hash = None;
         for (at, message) in messages.into_iter().enumerate() {
             add(&mut all, &message.role, &message.content.text());
-            if Some(at) == last_answer {
-                answered = Some(all.finish());
+            if Some(at) == last_response {
+                prefix_hash = Some(all.finish());
             }
         }
-        Some(Self { answered, all })
+        Some(Self { prefix_hash, all })
     }
 
-    /// The same with its response.
-    pub(crate) fn with(mut self, answer: &str) -> u64 {
-        add(&mut self.all, "assistant", answer);
+    /// Returns the hash of the conversation followed by `response`.
+    pub(crate) fn with(mut self, response: &str) -> u64 {
+        add(&mut self.all, "assistant", response);
         self.all.finish()
     }
 }
 
-/// The last responses of conversations, and who wrote them.
+/// Maps conversations to the nodes that generated their last responses.
 #[derive(Debug, Default)]
 pub(crate) struct Conversations(Mutex<Generations>);
 
-/// Two maps: when the newer one is full it becomes the older, and what the older had is forgotten.
+/// A generational cache: when the new map is full, it replaces the old one.
 #[derive(Debug, Default)]
 struct Generations {
     new: HashMap<u64, NodeId>,
@@ -107,19 +108,19 @@ struct Generations {
 }
 
 impl Conversations {
-    /// Who knows a conversation up to its last response.
+    /// Returns the node that has cached a conversation up to its last response.
     pub(crate) fn find(&self, conversation: &Conversation) -> Option<NodeId> {
         let Generations { new, old } = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let answered = conversation.answered?;
-        new.get(&answered).or_else(|| old.get(&answered)).copied()
+        let prefix_hash = conversation.prefix_hash?;
+        new.get(&prefix_hash).or_else(|| old.get(&prefix_hash)).copied()
     }
 
-    pub(crate) fn remember(&self, answered: u64, node: NodeId) {
+    pub(crate) fn remember(&self, prefix_hash: u64, node: NodeId) {
         let Generations { new, old } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if new.len() >= ANSWERS_MAX {
+        if new.len() >= ENTRIES_MAX {
             *old = mem::take(new);
         }
-        new.insert(answered, node);
+        new.insert(prefix_hash, node);
     }
 }
 
@@ -151,21 +152,21 @@ mod tests {
     fn reasoning_and_parts_do_not_hide_a_conversation() {
         let known = Conversations::default();
         known.remember(conversation(r#"[{"role": "user", "content": "A\nB"}]"#).with("Four."), PRESS);
-        for answer in [r#""Four.", "reasoning_content": "Hm.""#, r#""<think>Hm.</think>\n\nFour.""#] {
+        for response in [r#""Four.", "reasoning_content": "Hm.""#, r#""<think>Hm.</think>\n\nFour.""#] {
             let next = format!(
                 r#"[{{"role": "user", "content": [{{"text": "A"}}, {{"text": "B"}}]}},
-                    {{"role": "assistant", "content": {answer}}}, {{"role": "user", "content": "Why?"}}]"#
+                    {{"role": "assistant", "content": {response}}}, {{"role": "user", "content": "Why?"}}]"#
             );
-            assert_eq!(known.find(&conversation(&next)), Some(PRESS), "{answer}");
+            assert_eq!(known.find(&conversation(&next)), Some(PRESS), "{response}");
         }
     }
 
     #[test]
     fn a_flood_of_conversations_is_forgotten_in_time() {
         let known = Conversations::default();
-        (0..10 * ANSWERS_MAX as u64).for_each(|answered| known.remember(answered, PRESS));
+        (0..10 * ENTRIES_MAX as u64).for_each(|prefix_hash| known.remember(prefix_hash, PRESS));
         let Generations { new, old } = &*known.0.lock().unwrap();
-        assert!(new.len() <= ANSWERS_MAX && old.len() <= ANSWERS_MAX);
-        assert!(new.contains_key(&(10 * ANSWERS_MAX as u64 - 1)));
+        assert!(new.len() <= ENTRIES_MAX && old.len() <= ENTRIES_MAX);
+        assert!(new.contains_key(&(10 * ENTRIES_MAX as u64 - 1)));
     }
 }

@@ -18,12 +18,12 @@ pub(crate) fn format_kind(format: &RawValue) -> String {
     serde_json::from_str::<Format>(format.get()).map(|format| format.kind).unwrap_or_default()
 }
 
-/// Whether it is `[]` or `{}`.
+/// Whether `json` is `[]` or `{}`.
 pub(crate) fn is_empty(json: &RawValue) -> bool {
     json.get().strip_prefix(['[', '{']).is_some_and(|rest| rest.trim_start().len() == 1)
 }
 
-/// A prompt and what is wanted of its response, as nodes read them. Neutral values are left out.
+/// A prompt and its options, as nodes read them. Neutral values are omitted.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Document<'a> {
@@ -68,7 +68,7 @@ impl Document<'_> {
         let options = [
             ("presence_penalty", is_set(self.presence_penalty)),
             ("frequency_penalty", is_set(self.frequency_penalty)),
-            // Such a node penalises all tokens, also for the requests that now get the default window.
+            // Such a node penalises all tokens, even for requests with the default window.
             ("repeat_last_n", self.repeat_last_n.is_some_and(|window| !matches!(window, -1 | REPEAT_LAST_N))),
             ("logit_bias", self.logit_bias.as_deref().is_some_and(|biases| !is_empty(biases))),
             ("parallel_tool_calls", self.parallel_tool_calls == Some(false)),

@@ -1,8 +1,8 @@
 //! Responses to liveness and readiness probes. Pure.
 //!
-//! Without a query the response is JSON. `?verbose` gives a line for each check, as those who run Kubernetes know them, and
-//! `?exclude=NAME` leaves a check out: for a probe that must not follow what an operator does on purpose.
-//! `?virtual-ip` asks for keepalived's checks in place of a load balancer's.
+//! Without a query the response is JSON. `?verbose` gives a line for each check, as in Kubernetes. `?exclude=NAME`
+//! omits a check, for a probe that must ignore an operator's deliberate action. `?virtual-ip` selects keepalived's
+//! checks instead of a load balancer's.
 
 use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
@@ -10,103 +10,102 @@ use serde::Serialize;
 
 use crate::{cluster::Check, transport::response::HttpResponse};
 
-/// How text for people is sent.
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Checks that a request can leave out: more than there are.
+/// Maximum number of checks that a request can exclude: more than exist.
 const EXCLUDED_MAX: usize = 16;
 
-/// What the query of a probe asks for.
+/// The query parameters of a probe.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ProbeQuery<'a> {
-    /// Whether keepalived asks.
+    /// Whether the probe is keepalived's.
     pub is_for_virtual_ip: bool,
     verbose: bool,
     excluded: Vec<&'a str>,
 }
 
 impl<'a> ProbeQuery<'a> {
-    /// Reads the query. What it does not know it passes over: probes are written once, for many servers.
+    /// Parses the query. Unknown parameters are ignored, since one probe definition serves many kinds of server.
     pub fn of(query: Option<&'a str>) -> Self {
-        let mut asked = Self::default();
+        let mut probe = Self::default();
         for part in query.unwrap_or_default().split('&') {
             match part.split_once('=').unwrap_or((part, "")) {
-                ("verbose", value) => asked.verbose = !matches!(value, "0" | "false"),
-                ("virtual-ip", value) => asked.is_for_virtual_ip = !matches!(value, "0" | "false"),
-                ("exclude", name) if asked.excluded.len() < EXCLUDED_MAX => asked.excluded.push(name),
+                ("verbose", value) => probe.verbose = !matches!(value, "0" | "false"),
+                ("virtual-ip", value) => probe.is_for_virtual_ip = !matches!(value, "0" | "false"),
+                ("exclude", name) if probe.excluded.len() < EXCLUDED_MAX => probe.excluded.push(name),
                 _ => {}
             }
         }
-        asked
+        probe
     }
 
     fn excludes(&self, check: &Check) -> bool {
         self.excluded.contains(&check.name)
     }
 
-    /// The first check that counts and failed.
+    /// Returns the first failure that affects readiness and is not excluded.
     fn failure<'c>(&self, checks: &'c [Check]) -> Option<&'c str> {
         checks.iter().filter(|check| !self.excludes(check)).find_map(Check::hindrance)
     }
 }
 
-/// What `/livez` answers.
+/// The response of `/livez`.
 #[derive(Serialize, JsonSchema)]
 pub struct Live {
     #[schemars(extend("const" = true))]
     live: bool,
 }
 
-/// What `/readyz` answers.
+/// The response of `/readyz`.
 #[derive(Serialize, JsonSchema)]
 pub struct Ready {
     ready: bool,
 }
 
-/// What `/health` answers.
+/// The response of `/health`.
 #[derive(Serialize, JsonSchema)]
 pub struct Health<'a> {
     #[schemars(extend("const" = true))]
     live: bool,
     ready: bool,
-    /// Why it is not ready.
+    /// Why the gateway is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
-    /// What readiness is made of.
+    /// The individual readiness checks.
     checks: Vec<CheckRow<'a>>,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]
 struct CheckRow<'a> {
-    /// The check, for `?exclude=` of `/readyz`.
+    /// The check's name, for `?exclude=` of `/readyz`.
     name: &'static str,
     ok: bool,
-    /// Why it failed.
+    /// Why the check failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
 }
 
-/// `/livez`: the process answers, and that is all there is to it.
-pub fn live(asked: &ProbeQuery<'_>) -> HttpResponse {
-    if asked.verbose {
-        HttpResponse::text(StatusCode::OK, TEXT, lines("livez", &[Check::new("ping", Ok(()))], asked))
+/// Responds to `/livez`, which always succeeds.
+pub fn live(probe: &ProbeQuery<'_>) -> HttpResponse {
+    if probe.verbose {
+        HttpResponse::text(StatusCode::OK, TEXT, lines("livez", &[Check::new("ping", Ok(()))], probe))
     } else {
         HttpResponse::json(StatusCode::OK, &Live { live: true })
     }
 }
 
-/// `/readyz`.
-pub fn ready(checks: &[Check], asked: &ProbeQuery<'_>, id: &HeaderValue) -> HttpResponse {
-    let failure = asked.failure(checks);
-    if asked.verbose {
-        HttpResponse::text(status(failure), TEXT, lines("readyz", checks, asked))
+/// Responds to `/readyz`.
+pub fn ready(checks: &[Check], probe: &ProbeQuery<'_>, id: &HeaderValue) -> HttpResponse {
+    let failure = probe.failure(checks);
+    if probe.verbose {
+        HttpResponse::text(status(failure), TEXT, lines("readyz", checks, probe))
     } else {
         readiness(failure, id, &Ready { ready: failure.is_none() })
     }
 }
 
-/// `/health`: everything, for people and for what draws it.
+/// Responds to `/health` with every check, for people and dashboards.
 pub fn health(checks: &[Check], id: &HeaderValue) -> HttpResponse {
     let reason = ProbeQuery::default().failure(checks);
     let rows = checks.iter().map(|check| CheckRow {
@@ -125,8 +124,8 @@ const fn status(failure: Option<&str>) -> StatusCode {
     }
 }
 
-/// What is `said`; with an error like any other where the gateway is not ready.
-fn readiness<T: Serialize>(failure: Option<&str>, id: &HeaderValue, said: &T) -> HttpResponse {
+/// Responds with `body`, adding the usual error fields if the gateway is not ready.
+fn readiness<T: Serialize>(failure: Option<&str>, id: &HeaderValue, body: &T) -> HttpResponse {
     #[derive(Serialize)]
     struct NotReady<'a, T> {
         error: &'a str,
@@ -135,17 +134,17 @@ fn readiness<T: Serialize>(failure: Option<&str>, id: &HeaderValue, said: &T) ->
         #[serde(flatten)]
         said: &'a T,
     }
-    let Some(error) = failure else { return HttpResponse::json(status(failure), said) };
+    let Some(error) = failure else { return HttpResponse::json(status(failure), body) };
     let request_id = id.to_str().unwrap_or_default();
-    HttpResponse::json(status(failure), &NotReady { error, code: "NOT_READY", request_id, said })
+    HttpResponse::json(status(failure), &NotReady { error, code: "NOT_READY", request_id, said: body })
 }
 
-/// A line for each check, and one for all together.
-fn lines(what: &str, checks: &[Check], asked: &ProbeQuery<'_>) -> String {
+/// Formats a line for each check, and one for the overall result.
+fn lines(endpoint: &str, checks: &[Check], probe: &ProbeQuery<'_>) -> String {
     let mut text = String::new();
     for check in checks {
         let line = match &check.failure {
-            _ if asked.excludes(check) => format!("[+]{} excluded: ok", check.name),
+            _ if probe.excludes(check) => format!("[+]{} excluded: ok", check.name),
             None => format!("[+]{} ok", check.name),
             Some(reason) if !check.counts => {
                 format!("[-]{} failed, and does not count: {reason}", check.name)
@@ -157,11 +156,11 @@ fn lines(what: &str, checks: &[Check], asked: &ProbeQuery<'_>) -> String {
         text.push('\n');
     }
     let unknown = |name: &&&str| !checks.iter().any(|check| check.name == **name);
-    for name in asked.excluded.iter().filter(unknown) {
+    for name in probe.excluded.iter().filter(unknown) {
         text.extend(format!("warn: there is no check {name:?} to leave out\n").chars());
     }
-    let verdict = if asked.failure(checks).is_none() { "passed" } else { "failed" };
-    text.push_str(&format!("{what} check {verdict}\n"));
+    let verdict = if probe.failure(checks).is_none() { "passed" } else { "failed" };
+    text.push_str(&format!("{endpoint} check {verdict}\n"));
     text
 }
 
@@ -179,16 +178,16 @@ mod tests {
 
     #[test]
     fn each_check_has_its_line_and_what_is_left_out_does_not_count() {
-        let told = |query| lines("readyz", &checks(), &ProbeQuery::of(Some(query)));
+        let render = |query| lines("readyz", &checks(), &ProbeQuery::of(Some(query)));
         assert_eq!(
-            told("verbose"),
+            render("verbose"),
             "[+]certificate ok\n[-]models failed: 2 of 3 are?loaded\n[+]nodes ok\nreadyz check failed\n"
         );
         assert_eq!(
-            told("verbose&exclude=models"),
+            render("verbose&exclude=models"),
             "[+]certificate ok\n[+]models excluded: ok\n[+]nodes ok\nreadyz check passed\n"
         );
-        assert!(told("exclude=etcd").contains("warn: there is no check \"etcd\""));
+        assert!(render("exclude=etcd").contains("warn: there is no check \"etcd\""));
     }
 
     #[test]
@@ -218,10 +217,10 @@ mod tests {
     #[test]
     fn the_first_failure_that_counts_decides() {
         let id = HeaderValue::from_static("7");
-        let asked = |query| ready(&checks(), &ProbeQuery::of(query), &id).status;
-        assert_eq!(asked(None), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(asked(Some("exclude=models")), StatusCode::OK);
-        assert_eq!(asked(Some("exclude=nodes&verbose")), StatusCode::SERVICE_UNAVAILABLE);
+        let probe = |query| ready(&checks(), &ProbeQuery::of(query), &id).status;
+        assert_eq!(probe(None), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(probe(Some("exclude=models")), StatusCode::OK);
+        assert_eq!(probe(Some("exclude=nodes&verbose")), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(health(&checks(), &id).status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(live(&ProbeQuery::of(Some("verbose"))).status, StatusCode::OK);
     }

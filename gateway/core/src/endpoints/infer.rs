@@ -1,4 +1,4 @@
-//! Operations that make a model run.
+//! Inference operations.
 
 use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, RPC, RPC_SOCKET, RerankApi, TEXT};
 use crate::admission::auth::Permission;
@@ -11,7 +11,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "infer",
         &["/v2/models/{model}/infer", "/v2/models/{model}/versions/{version}/infer"],
     )
-    .says(
+    .describe(
         "Run a model on tensors",
         "Tensors are JSON, or raw little-endian bytes after the JSON (the binary tensor data extension; \
          Inference-Header-Content-Length gives the length of the JSON). If that header is 0, the whole body \
@@ -23,7 +23,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .with(&["InferenceHeaderContentLength"])
     .takes(&[(JSON, "InferRequest"), (BINARY, "Binary")])
     .gives(&[(JSON, "InferResponse"), (BINARY, "Binary")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(
         Endpoint::Predict,
         "predict",
@@ -31,7 +31,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "predict",
         &["/v2/models/{model}/predict", "/v2/models/{model}/versions/{version}/predict"],
     )
-    .says(
+    .describe(
         "Run a model on an image, a text or a table",
         "The body is what the model takes, or a form that contains it: a JPEG, PNG, BMP or TIFF file; plain \
          text or JSON for a text classifier; CSV or JSON records for a tabular model. The files beside the \
@@ -44,7 +44,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .with(&["TopK", "Threshold", "Heatmap", "Verdict", "Part", "PartHeader"])
     .takes(&[("image/jpeg", "Binary"), ("image/png", "Binary"), (BINARY, "Binary"), (JSON, "PredictDocument"), (TEXT, "PredictText"), ("text/csv", "PredictCsv"), (FORM, "PredictForm")])
     .gives(&[(JSON, "Prediction"), (TEXT, "VerdictWord")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(
         Endpoint::Generate,
         "generate",
@@ -52,7 +52,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "generate",
         &["/v2/models/{model}/generate", "/v2/models/{model}/versions/{version}/generate"],
     )
-    .says(
+    .describe(
         "Run a model on JSON fields",
         "Inputs and outputs are named fields of one object: the shortest format for a model that takes \
          strings or a few numbers. Use infer for tensors that JSON cannot represent.",
@@ -61,7 +61,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .works()
     .takes(&[(JSON, "GenerateRequest")])
     .gives(&[(JSON, "GenerateResponse")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(
         Endpoint::GenerateStream,
         "generate_stream",
@@ -69,7 +69,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "generateStream",
         &["/v2/models/{model}/generate_stream", "/v2/models/{model}/versions/{version}/generate_stream"],
     )
-    .says(
+    .describe(
         "Run a model on JSON fields, streaming",
         "One event `data: {...}` per response, in the format of generate. An error after the first event is \
          sent as `data: {\"error\": ...}`.",
@@ -78,9 +78,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .works()
     .takes(&[(JSON, "GenerateRequest")])
     .gives(&[(EVENTS, "GenerateEvents")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(Endpoint::Embeddings, "embeddings", "OpenAI", "createEmbedding", &["/v1/embeddings"])
-        .says(
+        .describe(
             "Create embeddings",
             "For text embedding models. Unknown fields are ignored. Each item of `input` \
              counts as one request for rate limits.",
@@ -90,17 +90,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .works()
         .takes(&[(JSON, "EmbeddingsRequest")])
         .gives(&[(JSON, "EmbeddingsResponse")])
-        .refuses(&[404]),
+        .errors(&[404]),
     rerank(RerankApi::CohereV1, "rerank", "rerank", &["/v1/rerank"])
-        .says("Rerank documents", "In the format of Cohere's v1 API and of Jina's. Each document counts as one request for rate limits.")
+        .describe("Rerank documents", "In the format of Cohere's v1 API and of Jina's. Each document counts as one request for rate limits.")
         .takes(&[(JSON, "RerankRequest")])
         .gives(&[(JSON, "RerankResponse")]),
     rerank(RerankApi::CohereV2, "rerank_v2", "rerankV2", &["/v2/rerank"])
-        .says("Rerank documents (Cohere v2)", "The same as /v1/rerank, at the path of Cohere's v2 API.")
+        .describe("Rerank documents (Cohere v2)", "The same as /v1/rerank, at the path of Cohere's v2 API.")
         .takes(&[(JSON, "RerankRequest")])
         .gives(&[(JSON, "RerankResponse")]),
     rerank(RerankApi::Tei, "rerank_tei", "rerankTei", &["/rerank"])
-        .says(
+        .describe(
             "Rerank texts (TEI)",
             "In the format of Hugging Face's Text Embeddings Inference. Errors also have its `error_type`. Each \
              text counts as one request for rate limits.",
@@ -114,7 +114,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "createChatCompletion",
         &["/v1/chat/completions"],
     )
-    .says(
+    .describe(
         "Create a chat completion",
         "For language models. With `stream` the response is sent token by token, as events `data: {...}`, \
          and ends with `data: [DONE]`. The timeout applies to the first token, then between tokens. Each of \
@@ -125,9 +125,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .works()
     .takes(&[(JSON, "ChatRequest")])
     .gives(&[(JSON, "ChatCompletion"), (EVENTS, "ChatEvents")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(Endpoint::Completions, "completions", "OpenAI", "createCompletion", &["/v1/completions"])
-        .says(
+        .describe(
             "Create a completion",
             "Like chat completions, but for a raw prompt: no chat template is applied.",
         )
@@ -136,23 +136,23 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .works()
         .takes(&[(JSON, "CompletionRequest")])
         .gives(&[(JSON, "Completion"), (EVENTS, "ChatEvents")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::post(Endpoint::Tokenize, "tokenize", "OpenAI", "tokenize", &["/tokenize"])
-        .says("Tokenize a text or a conversation", "For language models, in the format of llama.cpp and vLLM.")
+        .describe("Tokenize a text or a conversation", "For language models, in the format of llama.cpp and vLLM.")
         .needs(Permission::Infer)
         .checks_itself()
         .takes(&[(JSON, "TokenizeRequest")])
         .gives(&[(JSON, "Tokens")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::post(Endpoint::Tokenize, "detokenize", "OpenAI", "detokenize", &["/detokenize"])
-        .says("Turn tokens into a text", "")
+        .describe("Turn tokens into a text", "")
         .needs(Permission::Infer)
         .checks_itself()
         .takes(&[(JSON, "DetokenizeRequest")])
         .gives(&[(JSON, "DetokenizedText")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::post(Endpoint::Responses, "responses", "OpenAI", "createResponse", &["/v1/responses"])
-        .says(
+        .describe(
             "Create a response",
             "OpenAI's Responses API for language models, with function tools, structured output and reasoning. \
              Unless `store` is false, this gateway keeps a response in memory for its caller's next turn.",
@@ -162,19 +162,19 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .works()
         .takes(&[(JSON, "ResponsesRequest")])
         .gives(&[(JSON, "OpenAiResponse"), (EVENTS, "ResponseEvents")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::get(Endpoint::OpenAiModels, "openai_models", "OpenAI", "listModels", &["/v1/models"])
-        .says("List models", "Each model is listed once, however many versions it has.")
+        .describe("List models", "Each model is listed once, however many versions it has.")
         .needs(Permission::Models)
         .gives(&[(JSON, "OpenAiModels")]),
     Operation::get(Endpoint::OpenAiModel, "openai_model", "OpenAI", "retrieveModel", &["/v1/models/{model}"])
-        .says("Get a model", "")
+        .describe("Get a model", "")
         .needs(Permission::Models)
         .checks_itself()
         .gives(&[(JSON, "OpenAiModel")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::post(Endpoint::Rpc, RPC, "JSON-RPC", "rpc", &["/rpc"])
-        .says(
+        .describe(
             "Call JSON-RPC 2.0 methods",
             "One call or a batch. A failed call returns status 200 with the field `error`; `rpc.discover` \
              describes the methods. Each call needs the permission for its method. Rate limits count each \
@@ -186,13 +186,13 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .also(&[(204, "The request contained only notifications, so there is no response body.")]),
     Operation::get(Endpoint::RpcSocket, RPC_SOCKET, "JSON-RPC", "rpcSocket", &["/rpc/ws"])
         .upgrades()
-        .says(
+        .describe(
             "Call JSON-RPC 2.0 methods over a WebSocket",
             "The same methods, with responses in order of completion, `$/cancelRequest` and streamed \
              results.",
         )
         .also(&[(101, "The connection is upgraded to a WebSocket.")])
-        .refuses(&[426, 503]),
+        .errors(&[426, 503]),
 ];
 
 const fn rerank(
@@ -206,5 +206,5 @@ const fn rerank(
         .checks_itself()
         .works()
         .with(&["RerankModel"])
-        .refuses(&[404])
+        .errors(&[404])
 }

@@ -1,6 +1,6 @@
-//! Operations about jobs.
+//! Operations on jobs.
 
-use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, operation::OF_JOBS};
+use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, operation::JOB_HEADERS};
 use crate::admission::auth::Permission;
 
 /// An endpoint for jobs, files or batches.
@@ -51,104 +51,107 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "createPrediction",
         &["/v1/predictions", "/v1/models/{owner}/{model}/predictions"],
     )
-    .says(
+    .describe(
         "Submit a job",
         "In the format of Replicate's predictions. Any inference request also becomes a job with the header \
          `Prefer: respond-async`. `Prefer: wait=5` waits up to 5 seconds for the job to finish.",
     )
-    .with(&OF_JOBS)
+    .with(&JOB_HEADERS)
     .takes(&[(JSON, "NewJob")])
     .receipt(201)
-    .refuses(&[404, 409, 422, 501, 503]),
+    .errors(&[404, 409, 422, 501, 503]),
     get(JobAction::List, "jobs", "listPredictions", &["/v1/predictions"])
-        .says("List jobs", "The jobs of the caller's API key, newest first.")
+        .describe("List jobs", "The jobs of the caller's API key, newest first.")
         .with(&["Limit", "Cursor", "JobStatus", "OfIdempotencyKey"])
         .gives(&[(JSON, "Jobs")])
-        .refuses(&[501, 503]),
+        .errors(&[501, 503]),
     get(JobAction::AllEvents, "jobs_events", "getPredictionsEvents", &["/v1/predictions/events"])
-        .says(
+        .describe(
             "Stream events of all your jobs",
             "Each `event: prediction` contains a job without its result. Send its `id` as Last-Event-ID to \
              resume after a disconnect; otherwise the stream starts now.",
         )
         .gives(&[(EVENTS, "Text")]),
     get(JobAction::Get, "job", "getPrediction", &["/v1/predictions/{id}"])
-        .says("Get a job", "Includes the result if it is JSON. Any gateway can return any job.")
+        .describe("Get a job", "Includes the result if it is JSON. Any gateway can return any job.")
         .with(&["After", "WaitMs"])
         .gives(&[(JSON, "Job")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     get(JobAction::Output, "job_output", "getPredictionOutput", &["/v1/predictions/{id}/output"])
-        .says("Get a job's response", "Status, headers and body are the same as for a synchronous request.")
+        .describe(
+            "Get a job's response",
+            "Status, headers and body are the same as for a synchronous request.",
+        )
         .receipt(202)
         .also(&[(200, "The response, in the format of the job's route.")])
-        .refuses(&[404, 409, 410, 501, 503]),
+        .errors(&[404, 409, 410, 501, 503]),
     get(JobAction::Events, "job_events", "getPredictionEvents", &["/v1/predictions/{id}/events"])
-        .says(
+        .describe(
             "Stream events of a job",
             "Each `event: prediction` contains the whole job. Send its `id` as Last-Event-ID to resume after \
              a disconnect. The stream ends when the job finishes.",
         )
         .gives(&[(EVENTS, "Text")]),
     get(JobAction::Secret, "webhook_secret", "getWebhookSecret", &["/v1/webhooks/default/secret"])
-        .says(
+        .describe(
             "Get the webhook signing secret",
             "Each API key has its own secret. Signatures follow Standard Webhooks 1.0.0.",
         )
         .gives(&[(JSON, "WebhookSecret")])
-        .refuses(&[501]),
+        .errors(&[501]),
     post(JobAction::CreateFile, "files", "createFile", &["/v1/files"])
-        .says(
+        .describe(
             "Upload a file",
             "The requests of a batch, one per line: `custom_id`, `method`, `url` and `body`.",
         )
         .takes(&[(FORM, "FileForm")])
         .gives(&[(JSON, "File")])
-        .refuses(&[501, 503]),
+        .errors(&[501, 503]),
     get(JobAction::ListFiles, "files", "listFiles", &["/v1/files"])
-        .says("List files", "Newest first.")
+        .describe("List files", "Newest first.")
         .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Files")])
-        .refuses(&[501, 503]),
+        .errors(&[501, 503]),
     get(JobAction::GetFile, "file", "retrieveFile", &["/v1/files/{id}"])
-        .says("Get a file", "")
+        .describe("Get a file", "")
         .gives(&[(JSON, "File")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     get(JobAction::DeleteFile, "file", "deleteFile", &["/v1/files/{id}"])
         .deletes()
-        .says("Delete a file", "Batches that were created from it continue.")
+        .describe("Delete a file", "Batches that were created from it continue.")
         .gives(&[(JSON, "DeletedFile")])
-        .refuses(&[404, 409, 410, 501, 503]),
+        .errors(&[404, 409, 410, 501, 503]),
     get(JobAction::FileContent, "file_content", "downloadFile", &["/v1/files/{id}/content"])
-        .says("Get a file's content", "The output file of a batch has one line per completed request.")
+        .describe("Get a file's content", "The output file of a batch has one line per completed request.")
         .gives(&[(BINARY, "Binary")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     post(JobAction::CreateBatch, "batches", "createBatch", &["/v1/batches"])
-        .says(
+        .describe(
             "Submit a batch",
             "Each line of the input file becomes a job. `url` can be any inference route.",
         )
         .takes(&[(JSON, "NewBatch")])
         .gives(&[(JSON, "Batch")])
-        .refuses(&[501, 503]),
+        .errors(&[501, 503]),
     get(JobAction::ListBatches, "batches", "listBatches", &["/v1/batches"])
-        .says("List batches", "Newest first.")
+        .describe("List batches", "Newest first.")
         .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Batches")])
-        .refuses(&[501, 503]),
+        .errors(&[501, 503]),
     get(JobAction::GetBatch, "batch", "retrieveBatch", &["/v1/batches/{id}"])
-        .says("Get a batch", "Includes the number of completed requests.")
+        .describe("Get a batch", "Includes the number of completed requests.")
         .gives(&[(JSON, "Batch")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     post(JobAction::CancelBatch, "batch_cancel", "cancelBatch", &["/v1/batches/{id}/cancel"])
-        .says("Cancel a batch", "Completed results are kept.")
+        .describe("Cancel a batch", "Completed results are kept.")
         .gives(&[(JSON, "Batch")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     post(JobAction::Cancel, "job_cancel", "cancelPrediction", &["/v1/predictions/{id}/cancel"])
-        .says("Cancel a job", "A running job is stopped. A finished job is unchanged.")
+        .describe("Cancel a job", "A running job is stopped. A finished job is unchanged.")
         .gives(&[(JSON, "Job")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
     post(JobAction::Retry, "job_retry", "retryPrediction", &["/v1/predictions/{id}/retry"])
-        .says("Retry a job", "For a failed or cancelled job. It gets the full number of attempts again.")
+        .describe("Retry a job", "For a failed or cancelled job. It gets the full number of attempts again.")
         .gives(&[(JSON, "Job")])
-        .refuses(&[404, 410, 501, 503]),
+        .errors(&[404, 410, 501, 503]),
 ];

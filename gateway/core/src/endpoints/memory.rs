@@ -15,11 +15,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "sharedMemory",
         &["/v2/systemsharedmemory/status", "/v2/systemsharedmemory/region/{region}/status"],
     )
-    .says("List shared memory regions", "For clients on the gateway's machine, with `gateway.shared_memory`.")
+    .describe(
+        "List shared memory regions",
+        "For clients on the gateway's machine, with `gateway.shared_memory`.",
+    )
     .needs(Permission::Infer)
     .checks_itself()
     .gives(&[(JSON, "SharedMemoryRegions")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(
         REGISTER,
         "shared_memory_register",
@@ -27,12 +30,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "registerSharedMemory",
         &["/v2/systemsharedmemory/region/{region}/register"],
     )
-    .says("Register a shared memory region", "Requests can then pass `shared_memory_region` instead of data.")
+    .describe(
+        "Register a shared memory region",
+        "Requests can then pass `shared_memory_region` instead of data.",
+    )
     .needs(Permission::Infer)
     .checks_itself()
     .takes(&[(JSON, "SharedMemory")])
     .gives(&[(JSON, "Nothing")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::post(
         UNREGISTER,
         "shared_memory_unregister",
@@ -40,9 +46,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "unregisterSharedMemory",
         &["/v2/systemsharedmemory/unregister", "/v2/systemsharedmemory/region/{region}/unregister"],
     )
-    .says("Unregister one or all shared memory regions", "")
+    .describe("Unregister one or all shared memory regions", "")
     .needs(Permission::Infer)
     .checks_itself()
     .gives(&[(JSON, "Nothing")])
-    .refuses(&[404]),
+    .errors(&[404]),
 ];

@@ -1,11 +1,11 @@
-//! Operations about models: what there is, and changes of it.
+//! Operations that list and change models.
 
 use super::{BINARY, Endpoint, JSON, Operation};
 use crate::admission::auth::Permission;
 
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Models, "models", "Models", "models", &["/v2/models"])
-        .says("List models", "`/v2/repository/index` also returns versions and states.")
+        .describe("List models", "`/v2/repository/index` also returns versions and states.")
         .needs(Permission::Models)
         .gives(&[(JSON, "Models")]),
     Operation::get(
@@ -15,10 +15,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "modelMetadata",
         &["/v2/models/{model}", "/v2/models/{model}/versions/{version}"],
     )
-    .says("Get model metadata", "-1 in a shape is a dynamic dimension.")
+    .describe("Get model metadata", "-1 in a shape is a dynamic dimension.")
     .needs(Permission::Models)
     .gives(&[(JSON, "ModelMetadata")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
     Operation::get(
         Endpoint::ModelReady,
         "model_ready",
@@ -26,13 +26,13 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "modelReady",
         &["/v2/models/{model}/ready", "/v2/models/{model}/versions/{version}/ready"],
     )
-    .says(
+    .describe(
         "Check whether a model is ready",
         "200 when at least one node serves it, 503 with the reason when none does.",
     )
     .needs(Permission::Models)
     .gives(&[(JSON, "ModelReady")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
     Operation::get(
         Endpoint::ModelConfig,
         "model_config",
@@ -40,10 +40,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "modelConfig",
         &["/v2/models/{model}/config", "/v2/models/{model}/versions/{version}/config"],
     )
-    .says("Get model configuration", "In the format of Triton's model configuration.")
+    .describe("Get model configuration", "In the format of Triton's model configuration.")
     .needs(Permission::Models)
     .gives(&[(JSON, "ModelConfig")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
     Operation::get(
         Endpoint::Statistics,
         "statistics",
@@ -51,10 +51,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "statistics",
         &["/v2/models/stats", "/v2/models/{model}/stats", "/v2/models/{model}/versions/{version}/stats"],
     )
-    .says("Get model statistics", "Summed over the nodes that respond in time, since each node started.")
+    .describe("Get model statistics", "Summed over the nodes that respond in time, since each node started.")
     .needs(Permission::Statistics)
     .gives(&[(JSON, "Statistics")])
-    .refuses(&[404, 503, 504]),
+    .errors(&[404, 503, 504]),
     Operation::post(
         Endpoint::RepositoryIndex,
         "repository_index",
@@ -62,9 +62,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "repositoryIndex",
         &["/v2/repository/index", "/v2/repository/{repository}/index"],
     )
-    .says("List models and versions", "There is one repository: the name in the path is ignored.")
+    .describe("List models and versions", "There is one repository: the name in the path is ignored.")
     .needs(Permission::Models)
-    .may_take(&[(JSON, "IndexRequest")])
+    .optional_body(&[(JSON, "IndexRequest")])
     .gives(&[(JSON, "Index")]),
     Operation::post(
         Endpoint::RepositoryLoad,
@@ -73,15 +73,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "repositoryLoad",
         &["/v2/repository/models/{model}/load", "/v2/repository/{repository}/models/{model}/load"],
     )
-    .says(
+    .describe(
         "Load a model",
         "On every node that has it in its repository. The response has the result for each node. Needs an \
          API key with this permission, unless the setting `model_control` says otherwise.",
     )
     .needs(Permission::Load)
-    .may_take(&[(JSON, "ChangeRequest")])
+    .optional_body(&[(JSON, "ChangeRequest")])
     .gives(&[(JSON, "Change")])
-    .refuses(&[404, 503, 504]),
+    .errors(&[404, 503, 504]),
     Operation::post(
         Endpoint::RepositoryUnload,
         "repository_unload",
@@ -89,11 +89,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "repositoryUnload",
         &["/v2/repository/models/{model}/unload", "/v2/repository/{repository}/models/{model}/unload"],
     )
-    .says("Unload a model", "On every node; running requests finish first. Needs an API key, like loading.")
+    .describe("Unload a model", "On every node; running requests finish first. Needs an API key, like loading.")
     .needs(Permission::Unload)
-    .may_take(&[(JSON, "ChangeRequest")])
+    .optional_body(&[(JSON, "ChangeRequest")])
     .gives(&[(JSON, "Change")])
-    .refuses(&[404, 503, 504]),
+    .errors(&[404, 503, 504]),
     Operation::put(
         Endpoint::RepositoryPush,
         "repository_push",
@@ -101,7 +101,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "repositoryPush",
         &["/v2/repository/models/{model}", "/v2/repository/models/{model}/versions/{version}"],
     )
-    .says(
+    .describe(
         "Push a model",
         "The body is an ONNX file, a GGUF file of llama.cpp, a WebAssembly module, or the `model.toml` of a \
          pipeline, which needs the right to every step's model. It becomes the next version of the model, or \
@@ -115,5 +115,5 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .needs(Permission::Push)
     .takes(&[(BINARY, "Binary")])
     .gives(&[(JSON, "PushedModel")])
-    .refuses(&[408, 413, 503]),
+    .errors(&[408, 413, 503]),
 ];

@@ -9,7 +9,7 @@ pub enum OllamaAction {
     Chat,
     Generate,
     Embed,
-    /// The same by its first name, for one text.
+    /// The predecessor of `Embed`, for one text.
     EmbedOne,
     Tags,
     /// Models that are loaded.
@@ -22,27 +22,27 @@ const LINES: &str = "application/x-ndjson";
 
 pub(super) const OPERATIONS: &[Operation] = &[
     text(OllamaAction::Chat, "ollama_chat", "ollamaChat", &["/api/chat"])
-        .says(
+        .describe(
             "Create a chat completion",
             "For language models. The response is streamed as JSON lines, token by token, unless `stream` is \
              false. `options` for Ollama's own runtime are ignored.",
         )
         .takes(&[(JSON, "OllamaChatRequest")]),
     text(OllamaAction::Generate, "ollama_generate", "ollamaGenerate", &["/api/generate"])
-        .says("Create a completion", "Like `/api/chat`. With `raw`, no chat template is applied.")
+        .describe("Create a completion", "Like `/api/chat`. With `raw`, no chat template is applied.")
         .takes(&[(JSON, "OllamaGenerateRequest")]),
     work(OllamaAction::Embed, "ollama_embed", "ollamaEmbed", &["/api/embed"])
-        .says("Create embeddings", "Each text counts as one request for rate limits.")
+        .describe("Create embeddings", "Each text counts as one request for rate limits.")
         .takes(&[(JSON, "OllamaEmbedRequest")])
         .gives(&[(JSON, "OllamaEmbeddings")]),
     work(OllamaAction::EmbedOne, "ollama_embeddings", "ollamaEmbeddings", &["/api/embeddings"])
-        .says("Create one embedding", "The predecessor of `/api/embed`.")
+        .describe("Create one embedding", "The predecessor of `/api/embed`.")
         .takes(&[(JSON, "OllamaEmbedOneRequest")])
         .gives(&[(JSON, "OllamaEmbedding")]),
     list(OllamaAction::Tags, "ollama_tags", "ollamaTags", &["/api/tags"])
-        .says("List language and embedding models", "Each model is listed once, with the tag `latest`."),
+        .describe("List language and embedding models", "Each model is listed once, with the tag `latest`."),
     list(OllamaAction::Running, "ollama_ps", "ollamaRunning", &["/api/ps"])
-        .says("List loaded models", "With the context length of each."),
+        .describe("List loaded models", "With the context length of each."),
     Operation::post(
         Endpoint::Ollama(OllamaAction::Show),
         "ollama_show",
@@ -50,12 +50,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "ollamaShow",
         &["/api/show"],
     )
-    .says("Get a model", "")
+    .describe("Get a model", "")
     .needs(Permission::Models)
     .checks_itself()
     .takes(&[(JSON, "OllamaShowRequest")])
     .gives(&[(JSON, "OllamaModel")])
-    .refuses(&[404]),
+    .errors(&[404]),
     Operation::get(
         Endpoint::Ollama(OllamaAction::Version),
         "ollama_version",
@@ -63,7 +63,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "ollamaVersion",
         &["/api/version"],
     )
-    .says("Get the version of Ollama's API", "")
+    .describe("Get the version of Ollama's API", "")
     .needs(Permission::Models)
     .gives(&[(JSON, "OllamaVersion")]),
 ];
@@ -75,7 +75,7 @@ const fn work(action: OllamaAction, label: &'static str, id: &'static str, paths
         .needs(Permission::Infer)
         .checks_itself()
         .works()
-        .refuses(&[404])
+        .errors(&[404])
 }
 
 const fn text(action: OllamaAction, label: &'static str, id: &'static str, paths: Paths) -> Operation {

@@ -5,7 +5,7 @@ use http::Method;
 use super::Endpoint;
 use crate::admission::auth::Permission;
 
-/// A media type, and the name of the schema of what has it.
+/// A media type, and the name of its schema.
 pub type Content = (&'static str, &'static str);
 
 pub(crate) const JSON: &str = "application/json";
@@ -14,15 +14,15 @@ pub(crate) const BINARY: &str = "application/octet-stream";
 pub(crate) const FORM: &str = "multipart/form-data";
 pub(crate) const EVENTS: &str = "text/event-stream";
 
-/// Headers of a request that makes a node work.
-const OF_WORK: [&str; 6] =
+/// The headers of a request that calls a node.
+const CALL_HEADERS: [&str; 6] =
     ["RequestTimeoutMs", "RequestId", "Traceparent", "Affinity", "LocalOnly", "Explain"];
 
-/// Further headers of one that can be done later.
-pub(super) const OF_JOBS: [&str; 7] =
+/// The additional headers of a request that can become a job.
+pub(super) const JOB_HEADERS: [&str; 7] =
     ["Prefer", "IdempotencyKey", "CancelAfter", "NotBefore", "Priority", "Webhook", "WebhookEventsFilter"];
 
-/// What a request is sent with.
+/// The HTTP method of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Get,
@@ -34,7 +34,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Its name in the document.
+    /// The verb's name in the OpenAPI document.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Get | Self::Upgrade => "get",
@@ -44,7 +44,7 @@ impl Verb {
         }
     }
 
-    /// The methods that it stands for, as `Allow` has them.
+    /// The verb's methods, as listed in `Allow`.
     pub const fn allow(self) -> &'static str {
         match self {
             Self::Get => "GET, HEAD",
@@ -65,8 +65,8 @@ impl Verb {
         }
     }
 
-    /// Whether a request makes the gateway or the cluster do something: looking on is left to browsers, which show no
-    /// page what another host has answered.
+    /// Whether the verb has side effects. Reads are left to the browser's same-origin policy, which hides the response
+    /// from other sites' pages.
     pub const fn acts(self) -> bool {
         matches!(self, Self::Post | Self::Put | Self::Delete | Self::Upgrade)
     }
@@ -75,41 +75,42 @@ impl Verb {
 /// One route with one verb.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    /// What answers it.
+    /// The operation's handler.
     pub endpoint: Endpoint,
-    /// Under which name the metrics count it.
+    /// The route label in the metrics.
     pub label: &'static str,
     pub verb: Verb,
-    /// The paths that lead to it; the first is the one to use.
+    /// The operation's paths. The first is the preferred one.
     pub paths: &'static [&'static str],
     pub tag: &'static str,
-    /// Its name for programs that make clients of the document.
+    /// The OpenAPI `operationId`, for client generators.
     pub id: &'static str,
     pub summary: &'static str,
     pub text: &'static str,
-    /// What its caller must be allowed; `None` where the body says what, or anybody may.
+    /// The required permission; `None` if it depends on the body, or none is required.
     pub permission: Option<Permission>,
-    /// Whether what answers it checks that permission itself: the body names the model, or something else comes first.
+    /// Whether the handler checks the permission itself, because the body names the model or another check comes first.
     pub checks_itself: bool,
-    /// Whether no limit and no key holds it back: a full gateway must still be able to say that it is full.
+    /// Whether the operation is exempt from limits and authentication: a full gateway must still be able to report its
+    /// state.
     pub is_free: bool,
-    /// Whether no key is asked for, where the setting asks for one everywhere else: it is the same for every cluster, and
-    /// says how to send one.
+    /// Whether the operation needs no key even when keys are required. Its response is the same for every cluster, and
+    /// explains how to authenticate.
     pub is_public: bool,
-    /// Whether a node works for it: its response then names that node.
+    /// Whether the operation calls a node, which the response then names.
     pub works: bool,
     /// Names of further parameters, beside those of the path.
     pub parameters: &'static [&'static str],
     pub takes: &'static [Content],
-    /// Whether it can be sent without a body.
+    /// Whether the request body is optional.
     pub body_optional: bool,
     pub gives: &'static [Content],
-    /// The status with which it gives the document of a job that has not ended.
+    /// The status with which the operation returns an unfinished job.
     pub receipt: Option<u16>,
-    /// Other ways in which it succeeds, with their words.
+    /// Other success statuses, with their descriptions.
     pub also: &'static [(u16, &'static str)],
-    /// Statuses of its errors, beside those that every operation has.
-    pub(crate) refuses: &'static [u16],
+    /// Error statuses beyond those that every operation has.
+    pub(crate) errors: &'static [u16],
 }
 
 impl Operation {
@@ -140,7 +141,7 @@ impl Operation {
             gives: &[],
             receipt: None,
             also: &[],
-            refuses: &[],
+            errors: &[],
         }
     }
 
@@ -164,7 +165,7 @@ impl Operation {
         Self { verb: Verb::Put, ..Self::get(endpoint, label, tag, id, paths) }
     }
 
-    pub(super) const fn says(self, summary: &'static str, text: &'static str) -> Self {
+    pub(super) const fn describe(self, summary: &'static str, text: &'static str) -> Self {
         Self { summary, text, ..self }
     }
 
@@ -204,7 +205,7 @@ impl Operation {
         Self { takes, ..self }
     }
 
-    pub(super) const fn may_take(self, takes: &'static [Content]) -> Self {
+    pub(super) const fn optional_body(self, takes: &'static [Content]) -> Self {
         Self { takes, body_optional: true, ..self }
     }
 
@@ -220,16 +221,17 @@ impl Operation {
         Self { also, ..self }
     }
 
-    pub(super) const fn refuses(self, refuses: &'static [u16]) -> Self {
-        Self { refuses, ..self }
+    pub(super) const fn errors(self, errors: &'static [u16]) -> Self {
+        Self { errors, ..self }
     }
 
-    /// Whether it is an inference, in whatever form: such a request can also be taken for later.
+    /// Whether the operation is an inference of any kind, and so can also run as a job.
     pub fn runs_model(&self) -> bool {
         self.works && self.permission == Some(Permission::Infer)
     }
 
-    /// Whether it uses up its caller's quota. The files of a page and probes do not: nobody repeats them after a 429.
+    /// Whether the operation counts against its caller's quota. Static files and probes do not, since clients do not
+    /// retry them after a 429.
     pub const fn is_charged(&self) -> bool {
         !self.is_free
             && !matches!(
@@ -238,25 +240,25 @@ impl Operation {
             )
     }
 
-    /// The status with which it gives a job in place of a response.
+    /// The status with which the operation returns a job instead of a result.
     pub fn job_status(&self) -> Option<u16> {
         self.receipt.or(self.runs_model().then_some(202))
     }
 
-    /// Names of all parameters that its paths do not name.
+    /// Returns the names of all parameters except the path parameters.
     pub fn all_parameters(&self) -> impl Iterator<Item = &'static str> {
-        let of_work: &[&str] = match (self.works, self.is_free) {
-            (true, _) => &OF_WORK,
+        let call_headers: &[&str] = match (self.works, self.is_free) {
+            (true, _) => &CALL_HEADERS,
             (false, false) => &["RequestId"],
             (false, true) => &[],
         };
-        let of_jobs: &[&str] = if self.runs_model() { &OF_JOBS } else { &[] };
-        self.parameters.iter().chain(of_work).chain(of_jobs).copied()
+        let job_headers: &[&str] = if self.runs_model() { &JOB_HEADERS } else { &[] };
+        self.parameters.iter().chain(call_headers).chain(job_headers).copied()
     }
 
-    /// Statuses of all its errors, in their order.
+    /// Returns all error statuses of the operation, sorted.
     pub fn all_refusals(&self) -> Vec<u16> {
-        let mut all = self.refuses.to_vec();
+        let mut all = self.errors.to_vec();
         if !self.is_public {
             all.push(401);
         }

@@ -3,7 +3,7 @@
 use super::{BINARY, Endpoint, JSON, Operation};
 use crate::admission::auth::Permission;
 
-/// What is asked of the records.
+/// An endpoint for inspection records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordAction {
     Search,
@@ -25,7 +25,7 @@ const fn reads(
 
 pub(super) const OPERATIONS: &[Operation] = &[
     reads(RecordAction::Search, "records", "searchRecords", &["/v1/records"])
-        .says("Search records", "The records of the whole cluster, newest first.")
+        .describe("Search records", "The records of the whole cluster, newest first.")
         .with(&[
             "From",
             "To",
@@ -41,14 +41,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "Cursor",
         ])
         .gives(&[(JSON, "Records")])
-        .refuses(&[503]),
+        .errors(&[503]),
     reads(RecordAction::Series, "record_series", "countRecords", &["/v1/records/series"])
-        .says("Count verdicts over time", "Covers the last 8 hours by default.")
+        .describe("Count verdicts over time", "Covers the last 8 hours by default.")
         .with(&["From", "To", "Step", "OfModel", "OfVersion", "OfStation"])
         .gives(&[(JSON, "RecordSeries")])
-        .refuses(&[503]),
+        .errors(&[503]),
     reads(RecordAction::Csv, "record_csv", "downloadRecords", &["/v1/records/csv"])
-        .says("Download records", "All matching records, as CSV.")
+        .describe("Download records", "All matching records, as CSV.")
         .with(&[
             "From",
             "To",
@@ -64,15 +64,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "Separator",
         ])
         .gives(&[("text/csv", "Text")])
-        .refuses(&[503]),
+        .errors(&[503]),
     reads(RecordAction::Get, "record", "getRecord", &["/v1/records/{record}"])
-        .says("Get a record", "From whichever member keeps it.")
+        .describe("Get a record", "From whichever member keeps it.")
         .gives(&[(JSON, "Record")])
-        .refuses(&[404, 503]),
+        .errors(&[404, 503]),
     reads(RecordAction::Image, "record_image", "getRecordImage", &["/v1/records/{record}/image"])
-        .says("Get a record's image", "The image as the model received it.")
+        .describe("Get a record's image", "The image as the model received it.")
         .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
-        .refuses(&[404, 503]),
+        .errors(&[404, 503]),
     Operation::post(
         Endpoint::Records(RecordAction::Correct),
         "record_correction",
@@ -80,12 +80,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "correctRecord",
         &["/v1/records/{record}/correction"],
     )
-    .says(
+    .describe(
         "Correct a verdict",
         "The record keeps the model's verdict beside the correction. Also needs `records`.",
     )
     .needs(Permission::Correct)
     .takes(&[(JSON, "Correction")])
     .gives(&[(JSON, "Record")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
 ];

@@ -7,55 +7,55 @@ const HTML: &str = "text/html";
 
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Live, "live", "Server", "live", &["/livez", "/v2/health/live"])
-        .says("Check liveness", "Independent of the state of the cluster.")
+        .describe("Check liveness", "Independent of the state of the cluster.")
         .free()
         .with(&["Verbose"])
         .gives(&[(JSON, "Live"), (TEXT, "Text")]),
     Operation::get(Endpoint::Ready, "ready", "Server", "ready", &["/readyz", "/v2/health/ready"])
-        .says("Check readiness", "503 with the reason if the gateway is not ready.")
+        .describe("Check readiness", "503 with the reason if the gateway is not ready.")
         .free()
         .with(&["Verbose", "Exclude", "VirtualIp"])
         .gives(&[(JSON, "Ready"), (TEXT, "Text")])
-        .refuses(&[503]),
+        .errors(&[503]),
     Operation::get(Endpoint::Health, "health", "Server", "health", &["/health"])
-        .says("Get health, with the reason and every check", "")
+        .describe("Get health, with the reason and every check", "")
         .free()
         .gives(&[(JSON, "Health")])
-        .refuses(&[503]),
+        .errors(&[503]),
     Operation::get(Endpoint::Metrics, "metrics", "Server", "metrics", &["/metrics"])
-        .says(
+        .describe(
             "Metrics",
             "In the OpenMetrics text format, or in that of Prometheus 0.0.4 with `Accept: text/plain`.",
         )
         .free()
         .gives(&[("application/openmetrics-text", "Text"), (TEXT, "Text")]),
     Operation::get(Endpoint::ServerMetadata, "server_metadata", "Server", "serverMetadata", &["/v2"])
-        .says("Get server metadata", "")
+        .describe("Get server metadata", "")
         .gives(&[(JSON, "ServerMetadata")]),
     Operation::get(Endpoint::Logging, "logging", "Server", "logSettings", &["/v2/logging"])
-        .says("Get log settings", "")
+        .describe("Get log settings", "")
         .gives(&[(JSON, "LogSettings")])
-        .refuses(&[501]),
+        .errors(&[501]),
     Operation::post(Endpoint::Logging, "logging", "Server", "changeLogSettings", &["/v2/logging"])
-        .says(
+        .describe(
             "Change log settings",
             "Applies to this gateway until it exits. Needs an API key, like loading a model.",
         )
         .needs(Permission::Logging)
         .checks_itself()
-        .may_take(&[(JSON, "LogChange")])
+        .optional_body(&[(JSON, "LogChange")])
         .gives(&[(JSON, "LogSettings")])
-        .refuses(&[501]),
+        .errors(&[501]),
     Operation::get(Endpoint::OpenApi, "openapi", "Server", "openapi", &["/openapi.json"])
-        .says("Get this OpenAPI document", "Needs no API key, regardless of `gateway.keys`.")
+        .describe("Get this OpenAPI document", "Needs no API key, regardless of `gateway.keys`.")
         .public()
         .gives(&[(JSON, "Document")]),
     Operation::get(Endpoint::Docs, "docs", "Server", "docs", &["/docs"])
-        .says("View the API reference", "Needs no API key, regardless of `gateway.keys`.")
+        .describe("View the API reference", "Needs no API key, regardless of `gateway.keys`.")
         .public()
         .gives(&[(HTML, "Text")]),
     Operation::get(Endpoint::Page, "page", "Server", "page", &["/", "/page/{file}"])
-        .says(
+        .describe(
             "Open the web UI",
             "Shows machines, models, requests and jobs, and lets you try models. Loading the web UI needs no \
              API key; what it can show and do depends on the user's key.",
@@ -68,9 +68,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
             ("image/svg+xml", "Text"),
         ])
         .also(&[(304, "The client's cached copy is current.")])
-        .refuses(&[404]),
+        .errors(&[404]),
     Operation::post(Endpoint::Login, "login", "Server", "logIn", &["/v1/login"])
-        .says(
+        .describe(
             "Log in to the web UI",
             "Exchanges the single-use code of `lineside login` for a key in the operator role, which only this \
              gateway accepts.",
@@ -78,5 +78,5 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .public()
         .takes(&[(JSON, "LoginCode")])
         .gives(&[(JSON, "LoginSession")])
-        .refuses(&[401, 403]),
+        .errors(&[401, 403]),
 ];

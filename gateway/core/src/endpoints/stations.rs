@@ -15,10 +15,10 @@ pub enum CommissioningAction {
 
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Stations, "stations", "Stations", "listStations", &["/v1/stations"])
-        .says("List stations", "All stations of the cluster whose models the caller may use.")
+        .describe("List stations", "All stations of the cluster whose models the caller may use.")
         .needs(Permission::Statistics)
         .gives(&[(JSON, "Stations")])
-        .refuses(&[503]),
+        .errors(&[503]),
     Operation::post(
         Endpoint::StationTrigger,
         "station_trigger",
@@ -26,16 +26,16 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "triggerStation",
         &["/v1/stations/{station}/trigger"],
     )
-    .says(
+    .describe(
         "Inspect a part",
         "Takes a fresh image and returns the verdict. The status is 200 also when `result` is `error`. A trigger is \
          never retried.",
     )
     .needs(Permission::Infer)
     .with(&["Part", "PartHeader"])
-    .may_take(&[(JSON, "Trigger")])
+    .optional_body(&[(JSON, "Trigger")])
     .gives(&[(JSON, "Inspection")])
-    .refuses(&[404, 409, 502, 503]),
+    .errors(&[404, 409, 502, 503]),
     Operation::post(
         Endpoint::StationSwitch,
         "station_switch",
@@ -43,17 +43,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "switchStation",
         &["/v1/stations/{station}/switch"],
     )
-    .says(
+    .describe(
         "Switch to the standby",
         "Hands over between two parts, and returns when the other member is active. `force` also needs \
          `stations.manage`.",
     )
     .needs(Permission::Cordon)
-    .may_take(&[(JSON, "Switch")])
+    .optional_body(&[(JSON, "Switch")])
     .gives(&[(JSON, "ActiveMember")])
-    .refuses(&[404, 409, 503]),
+    .errors(&[404, 409, 503]),
     Operation::get(Endpoint::StationImage, "station_image", "Stations", "getStationImage", &["/v1/stations/{station}/image"])
-        .says(
+        .describe(
             "Get the live image",
             "The camera's last image, with its number in `X-Lineside-Frame` and its age in seconds in `X-Lineside-Age`. \
              The status is 204 if there is none, or if it has the number `after`.",
@@ -61,7 +61,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .needs(Permission::Records)
         .with(&["AfterFrame"])
         .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
-        .refuses(&[404, 503]),
+        .errors(&[404, 503]),
     Operation::post(
         Endpoint::Commissioning(CommissioningAction::TestCamera),
         "camera_test",
@@ -69,7 +69,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "testCamera",
         &["/v1/cameras/test"],
     )
-    .says(
+    .describe(
         "Test a camera",
         "An image from the camera of a station's settings, which need not be applied; only on a CA host. Without one \
          the status is 502, with a code that begins with `camera_`.",
@@ -77,7 +77,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .needs(Permission::Stations)
     .takes(&[(JSON, "StationChange")])
     .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
-    .refuses(&[502, 503]),
+    .errors(&[502, 503]),
     Operation::post(
         Endpoint::Commissioning(CommissioningAction::AddImage),
         "teaching_images",
@@ -85,12 +85,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "addTeachingImage",
         &["/v1/teaching/{station}/images"],
     )
-    .says("Add an image to teach from", "It is kept at this gateway. The station need not exist yet.")
+    .describe("Add an image to teach from", "It is kept at this gateway. The station need not exist yet.")
     .needs(Permission::Stations)
     .with(&["ImageLabel", "ImageRecipe", "ImageRecord"])
     .takes(&[(BINARY, "Binary")])
     .gives(&[(JSON, "TeachingImage")])
-    .refuses(&[503]),
+    .errors(&[503]),
     Operation::get(
         Endpoint::Commissioning(CommissioningAction::GetImage),
         "teaching_image",
@@ -98,11 +98,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "getTeachingImage",
         &["/v1/teaching/{station}/images/{image}"],
     )
-    .says("Get a teaching image", "As it was added.")
+    .describe("Get a teaching image", "As it was added.")
     .needs(Permission::Stations)
     .with(&["ImageRecipe"])
     .gives(&[("image/*", "Binary"), (BINARY, "Binary")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
     Operation::put(
         Endpoint::Commissioning(CommissioningAction::PutBackbone),
         "teaching_backbone",
@@ -110,11 +110,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "putBackbone",
         &["/v1/teaching/backbone"],
     )
-    .says("Upload the backbone", "For a gateway that cannot download it. Only the pinned file is accepted.")
+    .describe("Upload the backbone", "For a gateway that cannot download it. Only the pinned file is accepted.")
     .needs(Permission::Stations)
     .takes(&[(BINARY, "Binary")])
     .gives(&[(JSON, "Stored")])
-    .refuses(&[503]),
+    .errors(&[503]),
     Operation::get(
         Endpoint::Commissioning(CommissioningAction::Heatmap),
         "record_heatmap",
@@ -122,12 +122,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "getRecordHeatmap",
         &["/v1/records/{record}/heatmap"],
     )
-    .says(
+    .describe(
         "Get a record's heat map",
         "Where the version that judged the part finds a defect. It makes no record, and also needs the right to see \
          or use that model.",
     )
     .needs(Permission::Records)
     .gives(&[(JSON, "RecordHeatmap")])
-    .refuses(&[404, 503]),
+    .errors(&[404, 503]),
 ];

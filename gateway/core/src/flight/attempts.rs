@@ -1,4 +1,4 @@
-//! A request's attempts as people read them, with the names of their nodes.
+//! A request's attempts for display, with the names of their nodes.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,17 +7,17 @@ use lineside_wire::NodeId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// An attempt that brought no result.
+/// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct AttemptRecord {
     /// The node that was called.
     pub node: NodeId,
-    /// That node's name.
+    /// The node's name.
     pub node_name: String,
     /// The code of the node's error, or what the gateway saw, such as `STALLED`.
     pub outcome: &'static str,
-    /// The time from its start to that outcome.
+    /// The duration of the attempt, in microseconds.
     pub duration_us: u64,
 }
 

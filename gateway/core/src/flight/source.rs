@@ -23,13 +23,13 @@ pub struct Source {
     /// `edge`, or a target's name.
     #[serde(rename = "source")]
     pub name: String,
-    /// Why a target was wanted, also if none answered.
+    /// Why a target was needed, even if none responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     /// Whether the prediction in the response is unsure.
     #[serde(rename = "unsure", skip_serializing_if = "std::ops::Not::not")]
     pub is_unsure: bool,
-    /// The job that asks a target for a better prediction.
+    /// The job that requests a better prediction from a target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
 }
@@ -48,7 +48,7 @@ impl Source {
         Self { is_unsure: reply.result.parameters.contains_key(UNSURE), ..Self::of(target, reason) }
     }
 
-    /// Passes each of its response headers to `add`.
+    /// Passes each response header that describes the source to `add`.
     pub fn headers(&self, mut add: impl FnMut(HeaderName, HeaderValue)) {
         if self.name == EDGE {
             add(SOURCE, HeaderValue::from_static(EDGE));
@@ -63,7 +63,7 @@ impl Source {
         }
     }
 
-    /// Writes it into the parameters of a response, over what another cluster has written there.
+    /// Writes the source into the parameters of a response, replacing that of another cluster.
     pub fn write(&self, parameters: &mut Parameters) {
         parameters.insert(SOURCE_PARAMETER.to_owned(), Parameter::Text(self.name.clone()));
         parameters.extend(self.job.clone().map(|job| (JOB_PARAMETER.to_owned(), Parameter::Text(job))));

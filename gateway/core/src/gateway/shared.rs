@@ -1,4 +1,4 @@
-//! The parts that all shards of one gateway share.
+//! The state that all shards of one gateway share.
 
 use std::{
     net::IpAddr,
@@ -43,14 +43,14 @@ use crate::{
     turns::Turns,
 };
 
-/// The parts of one gateway, over all its shards, HTTP and QUIC together. No part holds this whole.
+/// The components of one gateway, shared by all its shards for HTTP and QUIC. No component refers back to this struct.
 pub struct Shared {
     config: LiveConfig,
-    /// One reload after the other: each carries over the counts of the one before.
+    /// Serialises reloads, since each carries over the counters of the previous one.
     reloading: Mutex<()>,
-    /// Never before this software was built.
+    /// The wall clock, which is never earlier than the build time.
     pub clock: Clock,
-    /// What HTTPS is served with, on the same ports as plain HTTP.
+    /// The TLS configuration for HTTPS, which shares its ports with plain HTTP.
     pub tls: Option<Arc<WebTls>>,
     pub auth: Auth,
     pub limits: RateLimits,
@@ -67,25 +67,26 @@ pub struct Shared {
     /// The last requests, which the web UI shows.
     pub recent: Recent,
     pub access_log: AccessLog,
-    /// Set by the member that this gateway is part of.
+    /// Set by the member that runs this gateway.
     pub audit_log: std::sync::OnceLock<AuditLog>,
     pub names: Arc<NodeNames>,
-    /// Whoever keeps or watches predictions.
+    /// The components that record or monitor predictions.
     pub observers: Observers,
     pub virtual_ip: VirtualIp,
     leaving: AtomicBool,
 }
 
 impl Shared {
-    /// The limits that `config` sets, with every counter at zero.
+    /// Creates the state for `config`, with every counter at zero.
     #[must_use]
     pub fn new(config: GatewayConfig) -> Arc<Self> {
         Self::with(config, None, Clock::system())
     }
 
-    /// The same with a certificate for HTTPS, and with another clock than the system's: keys end by it. A member gives its
-    /// own, which is never before the last time that it knew, so that a board that starts in 1970 does not take a key whose
-    /// time is over.
+    /// Like [`Self::new`], with an HTTPS certificate and the clock for key expiry.
+    ///
+    /// A member passes its own clock, which is never earlier than its last known time, so that a board that boots in
+    /// 1970 does not accept an expired key.
     #[must_use]
     pub fn with(config: GatewayConfig, tls: Option<Arc<WebTls>>, clock: Clock) -> Arc<Self> {
         let (config, metrics) = (LiveConfig::new(config), Metrics::default());
@@ -123,26 +124,26 @@ impl Shared {
         self.metrics.request_counts()
     }
 
-    /// The settings that are in force now.
+    /// The current settings.
     pub fn config(&self) -> Guard<Arc<GatewayConfig>> {
         self.config.get()
     }
 
-    /// Puts other settings in force while the gateway is open. Sockets, shards and the places for requests stay those of
-    /// the start: whoever calls this changes only what the table of settings says a running member takes over. Counts of
-    /// the limits go on where a limit has not changed, and begin anew where it has.
+    /// Applies new settings to a running gateway. Unchanged rate limits keep their state, and changed ones are reset.
+    ///
+    /// Sockets, shards and the concurrency limit keep their initial values. The caller must change only what the
+    /// settings table marks as reloadable.
     pub fn reload(&self, config: GatewayConfig) {
-        let _one_at_a_time = self.reloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.reloading.lock().unwrap_or_else(PoisonError::into_inner);
         self.limits.reload(&config);
         self.routing.reload(&config.routing);
         self.config.set(config);
     }
 
-    /// Charges what something costs to its caller, and writes down in `left` what came of it. Names of models that the
-    /// cluster does not have share one quota.
+    /// Charges `cost` to `caller`, and records the remaining quotas in `left`. Unknown models share one quota.
     ///
     /// # Errors
-    /// It comes too soon, by the limit that is named.
+    /// A rate limit is exceeded.
     pub fn charge(
         &self,
         cluster: &dyn Cluster,
@@ -161,20 +162,21 @@ impl Shared {
         self.regions.access(&self.config(), from, headers)
     }
 
-    /// The time by which keys end, in milliseconds since 1970.
+    /// The current time of the clock for key expiry, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         unix_ms(self.clock.now())
     }
 
-    /// Forgets clients that have their full quotas again, and turns that have expired.
+    /// Evicts full rate limit buckets and expired turns.
     pub fn forget_idle(&self) {
         self.limits.forget_idle();
         self.auth.forget_idle();
         self.turns.forget_idle(Instant::now());
     }
 
-    /// From now on this gateway says that it is not ready, and rejects inferences over QUIC, whose clients then go
-    /// elsewhere. HTTP is answered as long as there is a server. The server does this itself at its shutdown.
+    /// Starts draining: the gateway reports not ready, and rejects inferences over QUIC, whose clients fail over.
+    ///
+    /// HTTP is served for as long as the server runs. The server calls this itself at shutdown.
     pub fn leave(&self) {
         self.leaving.store(true, Ordering::Relaxed);
     }
@@ -183,26 +185,26 @@ impl Shared {
         self.leaving.load(Ordering::Relaxed)
     }
 
-    /// Whether the gateway takes new work.
+    /// Checks whether the gateway accepts new work.
     pub fn ready(&self, cluster: &dyn Cluster) -> Result<(), String> {
-        self.stays().and_then(|()| cluster.ready())
+        self.check_not_draining().and_then(|()| cluster.ready())
     }
 
-    /// The same, check by check; whether it leaves comes first.
+    /// Returns the individual readiness checks, beginning with the one for draining.
     pub fn checks(&self, cluster: &dyn Cluster) -> Vec<Check> {
-        let mut checks = vec![Check::new("not-draining", self.stays())];
+        let mut checks = vec![Check::new("not-draining", self.check_not_draining())];
         checks.extend(cluster.checks());
         checks
     }
 
-    /// Notes a caller's change in the member's audit log.
+    /// Records a caller's change in the member's audit log.
     pub async fn audit(&self, event: AuditEvent, name: &str, by: &Caller, how: &str) {
         if let Some(log) = self.audit_log.get() {
             Box::pin(log.note(event, name, &by.to_string(), how)).await;
         }
     }
 
-    /// The same for a request to load or unload a model.
+    /// Records a request to load or unload a model in the audit log.
     pub async fn audit_model(&self, change: Change, model: &str, by: &Caller) {
         let how = match change {
             Change::Load => "load",
@@ -219,7 +221,7 @@ impl Shared {
     ) -> Vec<Check> {
         let mut checks = vec![self.virtual_ip.check(self.config().virtual_ip.is_some())];
         checks.extend(stations.map(|outcome| Check::new("stations", outcome)));
-        // A gateway that leaves is not ready, but keeps the address until its connections have ended.
+        // A draining gateway is not ready, but keeps the address until its connections have closed.
         if !self.is_leaving() {
             let open = self.auth.is_open().map_err(|fault| fault.message);
             checks.push(Check::new("not-draining", open));
@@ -234,18 +236,18 @@ impl Shared {
         checks
     }
 
-    fn stays(&self) -> Result<(), String> {
+    fn check_not_draining(&self) -> Result<(), String> {
         self.auth.is_open().map_err(|fault| fault.message)?;
         if self.is_leaving() { Err("this gateway is shutting down".to_owned()) } else { Ok(()) }
     }
 
-    /// When a change must be answered of what nodes serve. A large model takes longer to load than a caller waits for an
-    /// inference: without a time of its own, a change has as much as the gateway gives anybody.
+    /// Returns the deadline for loading or unloading a model. A large model takes longer to load than an inference may
+    /// take, so the default is the maximum timeout.
     pub fn change_deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
         self.deadline(arrived, timeout.or(Some(Duration::MAX)))
     }
 
-    /// When a request must be answered that came at `arrived` and names `timeout`.
+    /// Returns the deadline of a request, given its arrival and its own `timeout`.
     pub fn deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
         let config = self.config();
         arrived + timeout.unwrap_or(config.deadline).min(config.deadline_max)

@@ -1,4 +1,4 @@
-//! What a gateway tells keepalived, which moves `gateway.virtual_ip` between the machines.
+//! The health check for keepalived, which moves `gateway.virtual_ip` between the machines.
 
 use std::{
     sync::{
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::cluster::Check;
 
-/// How long a check counts. keepalived makes one a second, and waits three for it.
-const CHECK_LASTS: Duration = Duration::from_secs(4);
+/// How long a check stays valid. keepalived checks once a second, with a timeout of three seconds.
+const CHECK_LIFETIME: Duration = Duration::from_secs(4);
 
 /// The state of keepalived's health check, `/readyz?virtual-ip`.
 #[derive(Debug, Default)]
@@ -47,19 +47,19 @@ impl VirtualIp {
 
     fn recent_outcome(&self, now: Instant) -> Option<bool> {
         let (at, has_passed) = (*self.last_check.lock().unwrap_or_else(PoisonError::into_inner))?;
-        (now < at + CHECK_LASTS).then_some(has_passed)
+        (now < at + CHECK_LIFETIME).then_some(has_passed)
     }
 
     pub(super) fn note_outcome(&self, has_passed: bool) {
         *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), has_passed));
     }
 
-    /// Returns whether a check has arrived since the last call. The first call has nothing to miss.
+    /// Returns whether a check has arrived since the last call. The first call returns true.
     pub fn take_checked(&self) -> bool {
         !self.is_unchecked.swap(true, Ordering::Relaxed)
     }
 
-    /// Notes that keepalived checks this gateway. `is_set` says whether the settings name an address.
+    /// Records that keepalived checks this gateway. `is_set` is whether a virtual IP is configured.
     pub(super) fn check(&self, is_set: bool) -> Check {
         self.is_unchecked.store(false, Ordering::Relaxed);
         let outcome = if !is_set {

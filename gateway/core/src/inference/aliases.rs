@@ -1,4 +1,4 @@
-//! The names that other servers have for OpenAI's options, translated into those. Pure.
+//! Translates other servers' option names into OpenAI's. Pure.
 
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize};
@@ -22,9 +22,9 @@ pub(super) struct Aliases<'a> {
     max_output_tokens: Option<i64>,
     #[serde(deserialize_with = "whole")]
     num_predict: Option<i64>,
-    /// Anthropic's and Cohere's.
+    /// Used by Anthropic and Cohere.
     stop_sequences: Option<Stops>,
-    /// KoboldAI's.
+    /// Used by KoboldAI.
     stop_sequence: Option<Stops>,
     #[serde(borrow)]
     json_schema: Option<&'a RawValue>,
@@ -34,16 +34,16 @@ pub(super) struct Aliases<'a> {
     guided_choice: Option<&'a RawValue>,
     #[serde(borrow)]
     structured_outputs: Option<&'a RawValue>,
-    /// OpenRouter's, and that of OpenAI's responses.
+    /// Used by OpenRouter, and by OpenAI's Responses API.
     #[serde(borrow)]
     reasoning: Option<&'a RawValue>,
-    /// Ollama's.
+    /// Used by Ollama.
     #[serde(borrow)]
     think: Option<&'a RawValue>,
-    /// DeepSeek's and Anthropic's.
+    /// Used by DeepSeek and Anthropic.
     #[serde(borrow)]
     thinking: Option<&'a RawValue>,
-    /// Qwen's.
+    /// Used by Qwen.
     #[serde(borrow)]
     enable_thinking: Option<&'a RawValue>,
     reasoning_format: Option<String>,
@@ -94,16 +94,16 @@ enum Format<'a> {
 }
 
 impl Aliases<'_> {
-    /// Writes them into `options`.
+    /// Applies the aliases to `options`.
     ///
     /// # Errors
-    /// One of them is invalid, or conflicts with another option.
+    /// An alias is invalid, or conflicts with another option.
     pub(super) fn apply(&self, options: &mut GenerationOptions) -> Result<(), Fault> {
         // Front ends send llama.cpp's "no limit" beside the user's `max_tokens`.
         options.max_completion_tokens =
             self.n_predict.filter(|max| *max >= 0).or(options.max_completion_tokens);
         options.max_tokens = options.max_tokens.or(self.max_new_tokens);
-        // Clients send several names at once, and none of them may go unheeded.
+        // Clients send several names at once, and each must be honoured.
         if let Some(limit) =
             self.max_output_tokens.into_iter().chain(self.num_predict.filter(|max| *max > 0)).min()
         {
@@ -156,7 +156,7 @@ impl Aliases<'_> {
         Ok(())
     }
 
-    /// Returns what `reasoning_format` says, in llama.cpp's or Groq's words, about separating reasoning from the text.
+    /// Returns whether `reasoning_format`, in llama.cpp's or Groq's terms, separates reasoning from the text.
     pub(super) fn separates_reasoning(&self) -> Result<Option<bool>, Fault> {
         match self.reasoning_format.as_deref() {
             None => Ok(None),

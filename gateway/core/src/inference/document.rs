@@ -14,7 +14,7 @@ use crate::{
     json::bounded::{List, Object},
 };
 
-/// Most entries of `logit_bias`, as nodes have it.
+/// Maximum number of entries in `logit_bias`, the same as on nodes.
 const BIASES_MAX: usize = 16 << 10;
 
 /// The bias that bans a token.
@@ -24,7 +24,7 @@ static NO_THINKING: LazyLock<Box<RawValue>> =
     LazyLock::new(|| RawValue::from_string(r#"{"enable_thinking":false}"#.to_owned()).expect("it is JSON"));
 
 impl<'a> Document<'a> {
-    /// `may_reason` says whether the model reasons, or has a route to one that might.
+    /// Builds the document. `may_reason` is whether the model reasons, or has a route to one that might.
     ///
     /// # Errors
     /// A penalty or `logit_bias` is invalid, or a budget would have to limit the reasoning.
@@ -61,7 +61,6 @@ impl<'a> Document<'a> {
     fn with_chat_options(mut self, options: &'a GenerationOptions, may_reason: bool) -> Self {
         self.tool_choice = options.tool_choice.as_deref();
         self.parallel_tool_calls = options.parallel_tool_calls.filter(|may| !may && self.has_tools());
-        // No value of these is neutral: without them, the node continues a final message of the assistant.
         let (continues, adds) = (options.continue_final_message, options.add_generation_prompt);
         // A node continues a final assistant message by default, so there the defaults of vLLM are not neutral.
         let is_neutral = continues != Some(true)
@@ -99,7 +98,7 @@ impl<'a> Document<'a> {
         self.tools.is_some() && !self.chooses(&["none"])
     }
 
-    /// Whether it constrains the response, which only some nodes can.
+    /// Whether the document constrains the response, which only some nodes support.
     pub(super) fn has_schema(&self) -> bool {
         self.response_format.is_some_and(|format| format_kind(format) != "text") || self.requires_call()
     }
@@ -271,12 +270,15 @@ mod tests {
 
     #[test]
     fn nodes_that_keep_to_no_schema_are_asked_only_where_there_is_none() {
-        let asks = |json: &str| {
+        let requirements = |json: &str| {
             let document: Document<'_> = serde_json::from_str(json).unwrap();
             (document.has_schema(), document.has_tools())
         };
-        assert_eq!(asks(r#"{"prompt": "x", "response_format": {"type": "text"}}"#), (false, false));
-        assert_eq!(asks(r#"{"prompt": "x", "response_format": {"type": "json_object"}}"#), (true, false));
+        assert_eq!(requirements(r#"{"prompt": "x", "response_format": {"type": "text"}}"#), (false, false));
+        assert_eq!(
+            requirements(r#"{"prompt": "x", "response_format": {"type": "json_object"}}"#),
+            (true, false)
+        );
         for (choice, expected) in [
             ("null", (false, true)),
             (r#""auto""#, (false, true)),
@@ -285,7 +287,7 @@ mod tests {
             (r#"{"type": "function", "function": {"name": "weld"}}"#, (true, true)),
         ] {
             assert_eq!(
-                asks(&format!(r#"{{"tools": [{{}}], "tool_choice": {choice}}}"#)),
+                requirements(&format!(r#"{{"tools": [{{}}], "tool_choice": {choice}}}"#)),
                 expected,
                 "{choice}"
             );

@@ -11,19 +11,19 @@ use crate::{
     json::bounded::Object,
 };
 
-/// Most fields of a request. Front ends that send the options of all servers at once have about a hundred.
+/// Maximum number of fields in a request. Front ends that send the options of all servers at once have about a hundred.
 pub const FIELDS_MAX: usize = 512;
 
 /// Longest value that is compared with the neutral ones, which are a few bytes long.
 const NEUTRAL_BYTES_MAX: usize = 256;
 
-/// Most names in the header of ignored fields, and the longest: proxies limit the head of a response to 4 KiB.
+/// Limits on the number and length of names in the header of ignored fields: proxies limit a response head to 4 KiB.
 const SHOWN_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 48;
 
 const NOT_IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
 
-/// Every request may have it.
+/// A field that every request may have.
 const LOCAL_ONLY: Field = Field::honoured("local_only");
 
 /// A field of a protocol's request.
@@ -64,19 +64,19 @@ impl Field {
     }
 }
 
-/// The names of a request's fields that no table has, for the response to tell.
+/// The names of a request's unknown fields, which the response reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IgnoredFields(Vec<String>);
 
 impl IgnoredFields {
-    /// The response header that lists them.
+    /// The response header that lists the ignored fields.
     pub const HEADER: HeaderName = HeaderName::from_static("x-lineside-ignored");
 
     pub fn contains(&self, name: &str) -> bool {
         self.0.iter().any(|ignored| ignored == name)
     }
 
-    /// Adds those of another part of the request.
+    /// Adds the ignored fields of another section of the request.
     pub fn extend(&mut self, more: &Self) {
         more.0.iter().for_each(|name| self.add(name));
     }

@@ -1,11 +1,11 @@
-//! Generations by language models, whatever protocol asks for them.
+//! Text generation by language models, for all protocols.
 //!
 //! ```text
 //! options + prompt ─► GenerationRequest ─► a node, first the one with the conversation's KV cache ─► Generation, token by token
 //! ```
 //!
-//! The timeout counts until the first token, and then from each token to the next: nobody knows the length of a completion
-//! beforehand, and `max_tokens` bounds it.
+//! The timeout applies until the first token, and then between tokens: the length of a completion is not known in
+//! advance, and `max_tokens` bounds it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,9 +51,9 @@ pub struct GenerationRequest {
     params: GenerateParams,
     prompt: Bytes,
     conversation: Option<Conversation>,
-    /// Whether the answer must keep to something that only some nodes can.
+    /// Whether the response needs constrained decoding, which only some nodes support.
     has_schema: bool,
-    /// Texts that a node writes at once.
+    /// The number of concurrent generations per node.
     rows: u32,
     filter: ReasoningFilter,
 }
@@ -63,10 +63,10 @@ pub fn split_tag(name: &str) -> (&str, Option<&str>) {
     name.rsplit_once(':').map_or((name, None), |(name, tag)| (name, (tag != "latest").then_some(tag)))
 }
 
-/// Finds the language model that is meant: without a name, the only one that there is.
+/// Finds the named language model, or the only one if there is no name.
 ///
 /// # Errors
-/// There is none, or there are several, or it is no language model.
+/// There is no such model, there are several, or it is not a language model.
 fn find<'a>(
     models: &'a [ModelInfo],
     name: Option<&str>,
@@ -93,20 +93,20 @@ fn find<'a>(
         return Err(models::not_ready(model));
     }
     text(model).ok_or_else(|| {
-        let there = match &names[..] {
+        let available = match &names[..] {
             [] => "no language model is available".to_owned(),
             names => format!("available language models: {}", names.join(", ")),
         };
-        let text = format!("{name} is not a language model, and cannot generate text; {there}");
+        let text = format!("{name} is not a language model, and cannot generate text; {available}");
         Fault::new(FaultCode::InvalidParams, text)
     })
 }
 
 impl GenerationRequest {
-    /// A text by this model.
+    /// Creates a request for a generation by `model`.
     ///
     /// # Errors
-    /// What is wrong with the options or the prompt.
+    /// The options or the prompt are invalid.
     pub fn new(
         model: &LanguageModel,
         options: &GenerationOptions,
@@ -130,9 +130,9 @@ impl GenerationRequest {
         self.prompt
     }
 
-    /// One that a program has put together, whose prompt is behind its params.
+    /// Creates a request from params and a prompt document that the client has already encoded.
     pub fn forwarded(params: GenerateParams, prompt: Bytes, models: &[ModelInfo]) -> Self {
-        // What cannot be read, the node will tell.
+        // The node reports a malformed document.
         let document = serde_json::from_slice::<Document<'_>>(&prompt).unwrap_or_default();
         let conversation =
             document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
@@ -141,7 +141,7 @@ impl GenerationRequest {
         Self { params, prompt, conversation, has_schema, rows, filter: ReasoningFilter::default() }
     }
 
-    /// The same once more, as another of several answers.
+    /// Copies the request for another of several choices, with its seed offset by `number`.
     pub fn another(&self, number: u32) -> Self {
         let seed = self.params.seed.map(|seed| seed.wrapping_add(number.into()));
         Self {
@@ -166,7 +166,7 @@ pub struct Generation {
     shared: Arc<Shared>,
     model: ModelName,
     begun: Instant,
-    /// The answer so far, where a conversation may go on from it.
+    /// The conversation and its response so far, if a later request may continue it.
     conversation: Option<(Conversation, String)>,
     _permit: Option<Permit>,
     _pending: Pending,
@@ -177,7 +177,7 @@ impl Inference<'_> {
     /// Finds the language model that a request names, also as `NAME:TAG`; without a name, the only one that the caller sees.
     ///
     /// # Errors
-    /// The caller may not use it, there is none or there are several, or it is no language model.
+    /// The caller may not use the model, there is none or there are several, or it is not a language model.
     pub fn language_model(&self, name: Option<&str>, version: Option<&str>) -> Result<LanguageModel, Fault> {
         let (name, tag) = name.map(split_tag).unzip();
         let version = version.or_else(|| tag.flatten());
@@ -188,7 +188,7 @@ impl Inference<'_> {
     /// As [`Self::language_model`], in a list that the protocol has already.
     ///
     /// # Errors
-    /// As there.
+    /// Those of [`Self::language_model`].
     pub fn language_model_among(
         &self,
         models: Arc<[ModelInfo]>,
@@ -198,7 +198,7 @@ impl Inference<'_> {
         self.authorize(name)?;
         let models = self.caller.visible_models(models);
         let (model, capabilities) = match (find(&models, name, version), name) {
-            // Its route answers while it is not ready, and the target decides what it can do.
+            // The route serves requests while the model is not ready, and the target determines the capabilities.
             (Err(fault), Some(name))
                 if fault.code == FaultCode::ModelUnavailable && self.shared().routing.covers(name) =>
             {
@@ -218,7 +218,7 @@ impl Inference<'_> {
     /// Starts one generation, and waits for its first token.
     ///
     /// # Errors
-    /// The gateway rejects the request, or no node begins it.
+    /// The gateway rejects the request, or no node starts the generation.
     pub async fn generate(self, request: GenerationRequest) -> Result<Generation, InferenceError> {
         self.generations(&request.params.model, 1)?.start(request).await
     }
@@ -260,7 +260,7 @@ impl Generations {
     /// the wait grows with the prefill.
     ///
     /// # Errors
-    /// The gateway is full, or no node begins it.
+    /// The gateway is full, or no node starts the generation.
     pub fn start(&self, request: GenerationRequest) -> BoxFuture<'_, Result<Generation, InferenceError>> {
         Box::pin(async move {
             let shared = &self.gateway.shared;
@@ -332,7 +332,7 @@ impl Generations {
 }
 
 impl Generation {
-    /// Returns who writes it, and the attempts until its first token.
+    /// Returns the flight record: the generating node, and the attempts until the first token.
     pub fn flight(&self) -> Flight {
         let (node, attempts) = self.stream.worker();
         let failed = match &self.stream {
@@ -347,10 +347,10 @@ impl Generation {
         self.dropped
     }
 
-    /// The next item; `None` behind the last. An item may be empty, as a keep-alive.
+    /// Returns the next item, or `None` after the last. An item may be empty, as a keep-alive.
     ///
     /// # Errors
-    /// Why it does not come to its end. Nothing comes after an error.
+    /// The generation failed. No item follows an error.
     pub async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
         if let Some(item) = self.filter.pop() {
             return Ok(Some(item));
@@ -361,11 +361,11 @@ impl Generation {
         };
         match next {
             Ok(Some(item)) => {
-                if let Some((_, answer)) = &mut self.conversation {
-                    answer.push_str(&item.text);
+                if let Some((_, response)) = &mut self.conversation {
+                    response.push_str(&item.text);
                 }
                 if item.end.is_some() {
-                    self.ended();
+                    self.record_end();
                 }
                 self.filter.push(item);
                 Ok(self.filter.pop())
@@ -380,10 +380,10 @@ impl Generation {
         }
     }
 
-    /// All of it.
+    /// Collects the whole generation.
     ///
     /// # Errors
-    /// Why it did not come to its end.
+    /// The generation failed before its end.
     pub async fn whole(mut self) -> Result<FinishedGeneration, Fault> {
         let mut whole = FinishedGeneration::default();
         while let Some(item) = self.next().await? {
@@ -399,10 +399,10 @@ impl Generation {
         Ok(whole)
     }
 
-    fn ended(&mut self) {
+    fn record_end(&mut self) {
         let (node, attempts) = self.stream.worker();
-        if let Some((conversation, answer)) = self.conversation.take() {
-            self.shared.conversations.remember(conversation.with(&answer), node);
+        if let Some((conversation, response)) = self.conversation.take() {
+            self.shared.conversations.remember(conversation.with(&response), node);
         }
         let whole = self.begun.elapsed();
         let report = RunReport {
@@ -421,15 +421,15 @@ impl Generation {
 #[derive(Default)]
 pub struct FinishedGeneration {
     pub text: String,
-    /// Empty unless the request separates it from the text.
+    /// The model's reasoning. Empty unless the request separates it from the text.
     pub reasoning: String,
     /// How many of the completion's tokens were reasoning.
     pub reasoning_tokens: u32,
     /// The tools that the model calls.
     pub tool_calls: Vec<ToolCall>,
-    /// Its tokens, in their order.
+    /// The generated tokens, in order.
     pub tokens: Vec<GeneratedItem>,
-    /// Why it ended; a text without an end is an error before this is made.
+    /// Why the generation ended. A stream without an end fails before this struct is returned.
     pub end: Option<GeneratedEnd>,
 }
 

@@ -37,7 +37,7 @@ pub(super) fn has_images(document: &[u8]) -> Result<bool, Fault> {
     if memmem::find(document, b"\"image").is_none() {
         return Ok(false);
     }
-    // What cannot be read, the node will tell.
+    // The node reports a malformed document.
     let Ok(Document { messages }) = serde_json::from_slice(document) else { return Ok(false) };
     if messages.iter().any(|message| message.image.is_some()) {
         return Err(invalid(
@@ -52,7 +52,7 @@ pub(super) fn has_images(document: &[u8]) -> Result<bool, Fault> {
     Ok(messages.iter().any(has_image))
 }
 
-/// The fault for images that no upstream takes.
+/// The fault for images that no upstream accepts.
 pub(super) fn text_only(model: &ModelName) -> Fault {
     invalid(format!(
         "images are not supported: {model} accepts only text here, and only a route's upstream for `missing` or \

@@ -1,4 +1,4 @@
-//! Counts the verdicts of a finished prediction, and shows it to the gateway's observers.
+//! Counts the verdicts of a finished prediction, and reports it to the gateway's observers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     worker_pool,
 };
 
-/// The length before an element of a BYTES tensor.
+/// The length prefix of an element of a BYTES tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// What the parts of one request have in common.
@@ -41,7 +41,7 @@ fn has_image(params: &InferParams) -> bool {
 }
 
 impl Inference<'_> {
-    /// Reports a prediction, and notes its worst verdict in its flight. A station also gets its summary.
+    /// Reports a prediction, and stores its worst verdict in the flight record. A station also gets the summary.
     pub(super) async fn observe(&self, call: &InferCall, part: Option<String>, inferred: &mut Inferred) {
         let execution = ExecutionInfo::take(&mut inferred.reply.result.parameters);
         let result = &inferred.reply.result;
@@ -53,7 +53,7 @@ impl Inference<'_> {
         let document = element(&inferred.reply.payload);
         let is_unsure = inferred.flight.source.as_ref().is_some_and(|source| source.is_unsure);
         let (shared, models) = (Arc::clone(self.shared()), self.gateway.models_for(request.model.as_str()));
-        let (answered_as, is_station) = (result.model.clone(), self.envelope.is_station);
+        let (response_model, is_station) = (result.model.clone(), self.envelope.is_station);
         let (worst, summary) = worker_pool::run(document.len(), move || {
             let words = VerdictWords::of(&models, request.model.as_str(), version);
             let mut worst = Verdict::None;
@@ -67,7 +67,7 @@ impl Inference<'_> {
             match PredictionView::parse(&document) {
                 Ok(whole) => {
                     whole.each_part(&document, &mut |part, json| {
-                        part.word().inspect(|word| shared.metrics.judged(&answered_as, version, word));
+                        part.word().inspect(|word| shared.metrics.judged(&response_model, version, word));
                         report(request.judged(version, part, part.verdict(words, is_unsure), json));
                     });
                     summary = is_station.then(|| Summary { execution: request.execution, ..whole.summary() });
@@ -88,9 +88,9 @@ impl Inference<'_> {
 
     /// Reports that a model which exists gave no prediction.
     pub(super) fn observe_error(&self, call: &InferCall, part: Option<String>, error: &InferenceError) {
-        // A job is run again, and its part would count twice.
-        let is_repeated = self.envelope.job_timeout.is_some() && error.fault.retryable;
-        if is_repeated || self.envelope.is_station {
+        // The job will be retried, and its part would count twice.
+        let is_retried = self.envelope.job_timeout.is_some() && error.fault.retryable;
+        if is_retried || self.envelope.is_station {
             return;
         }
         let name = call.params.model.as_str();
@@ -164,7 +164,7 @@ impl Request {
     }
 }
 
-/// The first element of a BYTES tensor, as far as it is there.
+/// The first element of a BYTES tensor, truncated to the available bytes.
 fn element(tensor: &Bytes) -> Bytes {
     let Some((length, rest)) = tensor.split_first_chunk() else { return Bytes::new() };
     tensor.slice_ref(&rest[..rest.len().min(u32::from_le_bytes(*length) as usize)])

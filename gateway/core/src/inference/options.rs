@@ -12,18 +12,18 @@ use crate::{
     json::{bounded::List, lenient::whole},
 };
 
-/// Most texts that end an answer, as nodes have it; one more is read, so that a node can say so.
+/// Maximum number of stop sequences, the same as on nodes. One more is read, so that a node can reject the excess.
 const STOPS_MAX: usize = 16;
 
-/// Most answers to one request.
-const ANSWERS_MAX: u32 = 8;
+/// Maximum number of choices per request.
+const CHOICES_MAX: u32 = 8;
 
 /// The options of a generation. A protocol's table of [`Field`]s decides about the members that are not named here.
 #[expect(clippy::struct_excessive_bools, reason = "independent options of a request")]
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct GenerationOptions {
-    /// Less than zero is "as many as there is room for".
+    /// The token limit. A negative value means as many as fit the context.
     #[serde(deserialize_with = "whole")]
     pub max_tokens: Option<i64>,
     #[serde(deserialize_with = "whole")]
@@ -37,23 +37,23 @@ pub struct GenerationOptions {
     #[serde(deserialize_with = "whole")]
     pub repeat_last_n: Option<i64>,
     pub stop: Option<Stops>,
-    /// Answers that are wanted.
+    /// The number of choices.
     #[serde(deserialize_with = "whole")]
     pub n: Option<u32>,
     pub frequency_penalty: Option<f32>,
     pub presence_penalty: Option<f32>,
-    /// What the answer is to look like, for the node.
+    /// The format of the response, which is passed to the node.
     pub response_format: Option<Box<RawValue>>,
     /// Whether the model calls tools, for the node.
     pub tool_choice: Option<Box<RawValue>>,
-    /// What the chat template is told, for the node.
+    /// Variables for the chat template, which are passed to the node.
     pub chat_template_kwargs: Option<Box<RawValue>>,
-    /// What is asked for of the tokens' probabilities. Whoever tells them takes it, and sets `logprobs`.
+    /// The request's raw `logprobs` field. A protocol that supports it takes it, and sets `logprobs`.
     #[serde(rename = "logprobs")]
     pub asks_logprobs: Option<Box<RawValue>>,
     #[serde(deserialize_with = "whole")]
     pub top_logprobs: Option<u8>,
-    /// Tokens that are told beside each.
+    /// The number of alternatives that are reported with each token's log probability.
     #[serde(skip)]
     pub logprobs: Option<u8>,
     pub logit_bias: Option<Box<RawValue>>,
@@ -62,16 +62,16 @@ pub struct GenerationOptions {
     pub add_generation_prompt: Option<bool>,
     /// `none` turns reasoning off, `default` turns it on, and any other level also goes to the chat template.
     pub reasoning_effort: Option<String>,
-    /// Whether the reasoning of a chat comes apart from its text.
+    /// Whether the reasoning of a chat is returned separately from its text.
     #[serde(skip)]
     pub separates_reasoning: bool,
     /// Whether the reasoning is left out of the response.
     #[serde(skip)]
     pub hides_reasoning: bool,
-    /// The field that limits the length of reasoning. Nodes cannot, which matters only if the model reasons.
+    /// The field that limits the length of reasoning. Nodes cannot enforce it, which matters only if the model reasons.
     #[serde(skip)]
     pub reasoning_budget: Option<&'static str>,
-    /// Whether a model without tools answers without them, unless `tool_choice` requires a call.
+    /// Whether tools are dropped for a model that does not support them, unless `tool_choice` requires a call.
     #[serde(skip)]
     pub may_drop_tools: bool,
     /// Whether the oldest messages are dropped from a conversation that exceeds the context.
@@ -82,7 +82,7 @@ pub struct GenerationOptions {
     pub ignored: IgnoredFields,
 }
 
-/// Texts that end an answer.
+/// Stop sequences, which end a generation.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Stops {
@@ -103,7 +103,7 @@ impl GenerationOptions {
     /// Reads the options among the fields of a JSON object.
     ///
     /// # Errors
-    /// One of them has the wrong type.
+    /// An option has the wrong type.
     pub fn parse(json: &[u8]) -> serde_json::Result<Self> {
         Ok(Self { sampling: serde_json::from_slice(json)?, ..serde_json::from_slice(json)? })
     }
@@ -125,16 +125,16 @@ impl GenerationOptions {
         Ok(options)
     }
 
-    /// The params of a text by this model.
+    /// Returns the params for a generation by this model.
     ///
     /// # Errors
-    /// They ask for what is not served. The rest is the node's to judge, which knows the model.
+    /// An option is not supported. The node, which knows the model, validates the rest.
     pub(super) fn params(
         &self,
         model: ModelName,
         version: Option<ModelVersion>,
     ) -> Result<GenerateParams, Fault> {
-        if let Some(reason) = self.unserved() {
+        if let Some(reason) = self.unsupported() {
             return Err(invalid(reason));
         }
         let mut stop = match &self.stop {
@@ -142,7 +142,7 @@ impl GenerationOptions {
             Some(Stops::One(stop)) => vec![stop.clone()],
             Some(Stops::Several(stops)) => stops.0.clone(),
         };
-        // A longer list was cut, and must stay too long for the node.
+        // A longer list was truncated, and must stay too long for the node.
         if stop.len() <= STOPS_MAX {
             stop.retain(|stop| !stop.is_empty());
         }
@@ -158,37 +158,37 @@ impl GenerationOptions {
         .with_sampling(Sampling { repetition_penalty, ..self.sampling }))
     }
 
-    /// Rejects the options that only some protocols serve, which take them out first.
-    fn unserved(&self) -> Option<&'static str> {
+    /// Rejects the options that only some protocols support. Those protocols remove them first.
+    fn unsupported(&self) -> Option<&'static str> {
         if self.n.is_some_and(|n| n != 1) {
             return Some(
                 "this API returns one choice per request: n is supported by /v1/chat/completions and \
                  /v1/completions",
             );
         }
-        let is_asked = self.asks_logprobs.as_deref().is_some_and(|logprobs| logprobs.get() != "false")
+        let is_requested = self.asks_logprobs.as_deref().is_some_and(|logprobs| logprobs.get() != "false")
             || self.top_logprobs.is_some_and(|top| top > 0);
-        is_asked.then_some("logprobs are not supported by this API: use the routes of OpenAI or Ollama")
+        is_requested.then_some("logprobs are not supported by this API: use the routes of OpenAI or Ollama")
     }
 
-    /// How many answers are wanted, for whoever gives several.
+    /// Takes the number of choices, for a protocol that supports several.
     ///
     /// # Errors
-    /// Too many, or none.
+    /// The number is 0 or too large.
     pub fn take_answers(&mut self) -> Result<u32, Fault> {
         match self.n.take().unwrap_or(1) {
-            n if (1..=ANSWERS_MAX).contains(&n) => Ok(n),
-            n => Err(invalid(format!("n is {n}: it must be from 1 to {ANSWERS_MAX}"))),
+            n if (1..=CHOICES_MAX).contains(&n) => Ok(n),
+            n => Err(invalid(format!("n is {n}: it must be from 1 to {CHOICES_MAX}"))),
         }
     }
 }
 
-/// What a text follows, as the client wrote it.
+/// The prompt of a generation, as the client sent it.
 #[derive(Clone, Copy, Debug)]
 pub enum Prompt<'a> {
     /// A text, or tokens.
     Text { prompt: &'a RawValue },
-    /// A conversation, and what the model may call.
+    /// A conversation, and the tools that the model may call.
     Chat { messages: &'a RawValue, tools: Option<&'a RawValue> },
 }
 
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn what_is_not_served_is_refused_and_not_passed_over() {
-        for unserved in [
+        for unsupported in [
             r#"{"mirostat": 2}"#,
             r#"{"echo": true}"#,
             r#"{"suffix": "b"}"#,
@@ -258,7 +258,7 @@ mod tests {
             r#"{"logprobs": true}"#,
             r#"{"top_logprobs": 1}"#,
         ] {
-            assert!(params(unserved).is_err(), "{unserved}");
+            assert!(params(unsupported).is_err(), "{unsupported}");
         }
         assert!(options(r#"{"n": 0}"#).take_answers().is_err());
         assert!(options(r#"{"n": 9}"#).take_answers().is_err());

@@ -1,4 +1,5 @@
-//! Runs a call whose edge may be stuck: asks the route's targets first or beside it, and probes the edge with copies.
+//! Runs a call whose edge may be stuck: calls the route's targets first or in parallel, and probes the edge with
+//! copies.
 
 use std::{
     pin::{Pin, pin},
@@ -27,60 +28,60 @@ pub(super) struct GuardedCall<'a> {
     pub(super) egress: Egress,
     pub(super) begun: Instant,
     pub(super) deadline: Instant,
-    /// The size of its input; `None` for a generation, whose wait behind others no earlier one predicts.
+    /// The size of the input; `None` for a generation, whose queue time cannot be predicted from earlier ones.
     pub(super) bytes: Option<usize>,
     pub(super) transit: Option<&'a Transit>,
 }
 
-/// How a call has ended.
-pub(super) enum Ending<E, T> {
-    /// As the edge ended it. No target has been asked, unless the edge has responded.
+/// The outcome of a guarded call.
+pub(super) enum CallOutcome<E, T> {
+    /// The edge's outcome. If it is an error, no target has been called.
     Edge(Result<E, InferenceError>),
     Target(T),
-    /// Neither has responded.
+    /// Both the edge and the targets have failed.
     Neither(InferenceError),
 }
 
-/// The fault for which a stuck edge is left.
+/// The fault that triggers the fallback from a stuck edge.
 pub(super) fn stuck_fault() -> Fault {
     Fault::new(FaultCode::DeadlineExceededRunning, "the model does not respond on its nodes")
 }
 
 impl GuardedCall<'_> {
-    /// Finishes a call. `edge` may have been polled before. `probe` makes a copy of it that ends at a given time, and
-    /// says whether the edge has responded.
+    /// Finishes a call. `edge` may have been polled before. `probe` runs a copy of the call with a given deadline, and
+    /// returns whether the edge has responded.
     pub(super) async fn run<E, T>(
         self,
         mut edge: Pin<&mut impl Future<Output = Result<E, InferenceError>>>,
         targets: impl Future<Output = Result<T, Fault>>,
         probe: impl FnOnce(Instant) -> BoxFuture<'static, bool>,
-    ) -> Ending<E, T> {
+    ) -> CallOutcome<E, T> {
         if !self.route.can_fall_back(Reason::Failed, self.egress) {
-            return Ending::Edge(edge.await);
+            return CallOutcome::Edge(edge.await);
         }
         if self.evidence().is_stuck(Instant::now()) {
             self.probe(probe);
             return match targets.await {
-                Ok(response) => Ending::Target(response),
-                Err(fault) => Ending::after(fault, edge.await),
+                Ok(response) => CallOutcome::Target(response),
+                Err(fault) => CallOutcome::after(fault, edge.await),
             };
         }
-        // Asked again after the wait, in which responses to other calls may have shown that the edge is only busy.
+        // Check again after the wait, in which responses to other calls may have shown that the edge is only busy.
         loop {
             let Some(after) = self.evidence().overdue_after(self.target_latency()) else {
-                return Ending::Edge(edge.await);
+                return CallOutcome::Edge(edge.await);
             };
             if self.begun + after <= Instant::now() {
                 break;
             }
             match timeout_at(self.begun + after, edge.as_mut()).await {
-                // Behind a run that hangs, a node has no room.
+                // A node's queue fills up behind a hung run.
                 Ok(Err(error)) if error.is_overload() && self.evidence().has_been_stuck() => {
                     return targets
                         .await
-                        .map_or_else(|fault| Ending::after(fault, Err(error)), Ending::Target);
+                        .map_or_else(|fault| CallOutcome::after(fault, Err(error)), CallOutcome::Target);
                 }
-                Ok(outcome) => return Ending::Edge(outcome),
+                Ok(outcome) => return CallOutcome::Edge(outcome),
                 Err(_) => {}
             }
         }
@@ -88,7 +89,7 @@ impl GuardedCall<'_> {
         let (outcome, failure) = tokio::select! {
             biased;
             outcome = edge.as_mut() => match outcome {
-                Ok(response) => return Ending::Edge(Ok(response)),
+                Ok(response) => return CallOutcome::Edge(Ok(response)),
                 Err(error) => (targets.await, Some(error)),
             },
             outcome = targets.as_mut() => (outcome, None),
@@ -96,10 +97,10 @@ impl GuardedCall<'_> {
         match (outcome, failure) {
             (Ok(response), _) => {
                 self.gateway.shared.timeouts.timed_out(&self.route.model, self.begun, Instant::now());
-                Ending::Target(response)
+                CallOutcome::Target(response)
             }
-            (Err(fault), Some(error)) => Ending::after(fault, Err(error)),
-            (Err(fault), None) => Ending::after(fault, edge.await),
+            (Err(fault), Some(error)) => CallOutcome::after(fault, Err(error)),
+            (Err(fault), None) => CallOutcome::after(fault, edge.await),
         }
     }
 
@@ -119,18 +120,18 @@ impl GuardedCall<'_> {
         first.upstream.as_ref()?.status().latency
     }
 
-    /// Sends the edge a copy for which nobody waits, if one is due.
+    /// Sends a copy of the call to the edge in the background, if a probe is due.
     fn probe(self, probe: impl FnOnce(Instant) -> BoxFuture<'static, bool>) {
         let (shared, now) = (&self.gateway.shared, Instant::now());
         if !shared.timeouts.begin_probe(&self.route.model, now) {
             return;
         }
         // The copy holds the input after its request has ended.
-        let Ok(room) = shared.bodies.reserve(self.bytes.unwrap_or_default()) else { return };
+        let Ok(reservation) = shared.bodies.reserve(self.bytes.unwrap_or_default()) else { return };
         let copy = probe(now + self.evidence().probe_timeout().min(shared.config().deadline_max));
         let (gateway, model) = (Arc::clone(self.gateway), self.route.model.clone());
         self.gateway.sockets.spawn(async move {
-            let (timeouts, _room) = (&gateway.shared.timeouts, room);
+            let (timeouts, _reservation) = (&gateway.shared.timeouts, reservation);
             tokio::select! {
                 has_responded = copy => if has_responded {
                     timeouts.responded(&model);
@@ -143,12 +144,12 @@ impl GuardedCall<'_> {
     }
 }
 
-impl<E, T> Ending<E, T> {
-    /// The edge's outcome, where the targets have failed with `fault`.
+impl<E, T> CallOutcome<E, T> {
+    /// Combines the edge's outcome with the `fault` of the targets.
     fn after(fault: Fault, edge: Result<E, InferenceError>) -> Self {
         match edge {
             Ok(response) => Self::Edge(Ok(response)),
-            // The caller has something to correct.
+            // The caller must correct its request.
             Err(error) if error.fault.code == FaultCode::InvalidParams => Self::Neither(error),
             Err(error) => {
                 let executed =

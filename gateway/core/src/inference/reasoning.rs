@@ -26,7 +26,7 @@ pub(super) struct ReasoningFilter {
 }
 
 impl ReasoningFilter {
-    /// `is_separate` says whether reasoning may come apart from the text.
+    /// Creates a filter. `is_separate` is whether reasoning may arrive separately from the text.
     pub(super) fn new(is_separate: bool, hides: bool) -> Self {
         Self { hides, held: is_separate.then(Vec::new), ..Self::default() }
     }

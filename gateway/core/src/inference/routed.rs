@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::{
     Inference,
     observed::may_predict,
-    overdue::{Ending, GuardedCall, stuck_fault},
+    overdue::{CallOutcome, GuardedCall, stuck_fault},
 };
 use crate::{
     admission::egress::Egress,
@@ -35,7 +35,8 @@ use crate::{
     transport::body::Reservation,
 };
 
-/// Calls of this gateway before which one gets a queue timeout. Behind fewer, the wait is short, and not worth the parameter.
+/// A call gets a queue timeout once this many calls of this gateway are ahead of it. Behind fewer, the wait is short,
+/// and not worth the parameter.
 const QUEUE_AHEAD_MIN: u64 = 2;
 
 /// A response with its source.
@@ -65,9 +66,9 @@ impl Inference<'_> {
         // Before the call, in which the model's last node may die.
         let limits =
             may_predict(&call.params).then(|| route.image_limits(&gateway.cluster.models())).flatten();
-        let place = route.begin_call();
+        let in_flight = route.begin_call();
         // A node estimates the wait from past runs, and knows nothing at first. If it errs, time must be left for a target.
-        if place.ahead >= QUEUE_AHEAD_MIN
+        if in_flight.ahead >= QUEUE_AHEAD_MIN
             && is_routable
             && !is_job
             && route.can_fall_back(Reason::Full, egress)
@@ -80,7 +81,7 @@ impl Inference<'_> {
         });
         let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
         let large = is_large(call).then(|| Box::new(self.large_request(call)));
-        let ending = {
+        let call_outcome = {
             let edge_call = prepared.as_deref().unwrap_or(call);
             // Nearly every call ends within half of its time, and never pays for the guard.
             let is_slow = AtomicBool::new(false);
@@ -97,42 +98,44 @@ impl Inference<'_> {
                 Some(Poll::Pending) | None => Poll::Ready(None),
             });
             match early.await {
-                Some(outcome) => Ending::Edge(outcome),
+                Some(outcome) => CallOutcome::Edge(outcome),
                 None => Box::pin(self.guard(route, edge, call, (egress, limits), begun)).await,
             }
         };
-        drop(place);
+        drop(in_flight);
         if let Some(large) = large {
             call.deadline = large.deadline();
         }
-        note_ending(gateway, route, call, begun, &self.transit, &ending);
+        record_outcome(gateway, route, call, begun, &self.transit, &call_outcome);
         // A later target could pass what the first one has failed, with its crops unchecked.
-        escalates &=
-            matches!(ending, Ending::Edge(Ok(_))) || !limits.is_some_and(|limits| limits.checks_crops);
+        escalates &= matches!(call_outcome, CallOutcome::Edge(Ok(_)))
+            || !limits.is_some_and(|limits| limits.checks_crops);
         call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
         let (attempt, request) = self.for_targets(route, call, egress);
-        let answer = match ending {
-            Ending::Edge(Ok(Inferred { reply, room, .. })) if !escalates => {
+        let response = match call_outcome {
+            CallOutcome::Edge(Ok(Inferred { reply, room, .. })) if !escalates => {
                 return Ok((reply, room, Arc::clone(&route.edge)));
             }
-            Ending::Edge(Ok(Inferred { reply, room, .. })) => (reply, room, Source::clone(&route.edge)),
-            Ending::Target(answer) => answer,
-            Ending::Neither(error) => return Err(error),
-            Ending::Edge(Err(mut error)) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
-                // The model lists have it, so "not found" alone would puzzle.
+            CallOutcome::Edge(Ok(Inferred { reply, room, .. })) => (reply, room, Source::clone(&route.edge)),
+            CallOutcome::Target(response) => response,
+            CallOutcome::Neither(error) => return Err(error),
+            CallOutcome::Edge(Err(mut error))
+                if is_sequence && error.fault.code == FaultCode::ModelNotFound =>
+            {
+                // The model is listed, so "not found" alone would be confusing.
                 error.fault.message.push_str("; its route was not used: sequences are never routed");
                 return Err(error);
             }
-            Ending::Edge(Err(error)) if !is_routable || error.is_out_of_memory => return Err(error),
-            Ending::Edge(Err(error)) => {
+            CallOutcome::Edge(Err(error)) if !is_routable || error.is_out_of_memory => return Err(error),
+            CallOutcome::Edge(Err(error)) => {
                 let fallback = Box::pin(fall_back(attempt, request, limits, error.fault.clone()));
                 fallback.await.map_err(|fault| InferenceError { fault, ..error })?
             }
         };
         Ok(shared(if escalates {
-            Box::pin(escalation::escalate(attempt, request, answer)).await
+            Box::pin(escalation::escalate(attempt, request, response)).await
         } else {
-            answer
+            response
         }))
     }
 
@@ -161,7 +164,7 @@ impl Inference<'_> {
         call: &InferCall,
         (egress, limits): (Egress, Option<ImageLimits>),
         begun: Instant,
-    ) -> Ending<Inferred, Sourced<Source>> {
+    ) -> CallOutcome<Inferred, Sourced<Source>> {
         let mut call = call.clone();
         call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
         let probe = |deadline| {
@@ -182,9 +185,9 @@ impl Inference<'_> {
         guarded.run(edge, fall_back(attempt, request, limits, stuck_fault()), probe).await
     }
 
-    /// Notes in a response who gave it.
+    /// Records the source in a response.
     pub(super) fn with_source(&self, (mut reply, room, source): Sourced<Arc<Source>>) -> Inferred {
-        // Over HTTP a header says that the edge has answered, and the usual response stays as cheap as without a route.
+        // Over HTTP a header names the edge as the source, so the usual response is as cheap as without a route.
         if source.reason.is_some() || self.state.is_none() {
             source.write(&mut reply.result.parameters);
         }
@@ -221,7 +224,7 @@ fn is_sequence(InferCall { params, context, .. }: &InferCall) -> bool {
     context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"))
 }
 
-/// Whether the request names a version of a model that the cluster has: no other model may answer for that version.
+/// Whether the request names a version of a model that the cluster has. No other model may stand in for that version.
 pub(super) fn is_pinned(gateway: &Gateway, route: &Route, names_version: bool) -> bool {
     names_version && gateway.cluster.models().iter().any(|model| model.name == route.model)
 }
@@ -233,21 +236,21 @@ fn limit_queue_time(call: &mut InferCall) {
     call.params.parameters.insert(InferParams::QUEUE_TIMEOUT.to_owned(), micros);
 }
 
-/// Notes what tells a stuck edge from a slow one.
-fn note_ending(
+/// Records the run times and timeouts that distinguish a stuck edge from a slow one.
+fn record_outcome(
     gateway: &Gateway,
     route: &Route,
     call: &InferCall,
     begun: Instant,
     transit: &Transit,
-    ending: &Ending<Inferred, Sourced<Source>>,
+    call_outcome: &CallOutcome<Inferred, Sourced<Source>>,
 ) {
-    match ending {
-        Ending::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
-        Ending::Edge(Err(error)) | Ending::Neither(error) => {
+    match call_outcome {
+        CallOutcome::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
+        CallOutcome::Edge(Err(error)) | CallOutcome::Neither(error) => {
             note_timeouts(&gateway.dispatcher, &route.model, begun, transit, Some(error));
         }
-        Ending::Target(_) => {}
+        CallOutcome::Target(_) => {}
     }
 }
 
@@ -290,7 +293,7 @@ async fn fall_back(
         match attempt.infer(target, request.params, request.payload).await {
             Ok((reply, room)) => {
                 check.after(attempt, target, &reply).await?;
-                target.count_answer(reason);
+                target.count_response(reason);
                 let source = Source::of_reply(&target.name, reason, &reply);
                 return Ok((reply, room, source));
             }

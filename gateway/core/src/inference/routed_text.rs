@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     images,
-    overdue::{Ending, GuardedCall, stuck_fault},
+    overdue::{CallOutcome, GuardedCall, stuck_fault},
     routed::is_pinned,
 };
 use crate::{
@@ -22,17 +22,17 @@ use crate::{
     routing::{Attempt, EdgeCall, Fallback, Route, TokenStream},
 };
 
-/// A generation that has begun, with its place on the edge if it runs there.
+/// A started generation, with its [`EdgeCall`] if it runs on the edge.
 type Started = (TokenStream, Arc<Source>, Option<EdgeCall>);
 
-/// What decides where one generation runs.
+/// The inputs for routing one generation.
 #[derive(Clone, Copy)]
 pub(super) struct RoutedText<'a> {
     pub(super) gateway: &'a Arc<Gateway>,
     pub(super) route: &'a Route,
     pub(super) egress: Egress,
     pub(super) is_job: bool,
-    /// Texts that a node writes at once; 0 if that is not known.
+    /// The number of concurrent generations per node; 0 if unknown.
     pub(super) rows: u32,
 }
 
@@ -45,7 +45,7 @@ impl RoutedText<'_> {
             return Err(text_only.into());
         }
         let fallback = Fallback::beyond_nodes(self.route, self.egress, text_only);
-        Ok(self.walk(&call, Instant::now() + call.patience, fallback).await?)
+        Ok(self.try_targets(&call, Instant::now() + call.patience, fallback).await?)
     }
 
     pub(super) async fn start(self, call: TextCall) -> Result<Started, InferenceError> {
@@ -53,12 +53,12 @@ impl RoutedText<'_> {
         let begun = Instant::now();
         let deadline = begun + call.patience;
         let is_routable = !is_pinned(self.gateway, self.route, call.params.version.is_some());
-        let mut place = self.route.begin_call();
-        // A node cannot know how long a text will wait, so it queues it until no time is left for a target.
-        let overflows = is_routable && self.would_wait(&place, &call);
+        let mut in_flight = self.route.begin_call();
+        // A node cannot predict a generation's wait, so it would queue it until no time is left for a target.
+        let overflows = is_routable && self.would_wait(&in_flight, &call);
         let mut may_have_run = None;
         if overflows {
-            drop(place);
+            drop(in_flight);
             let busy = Fault::new(
                 FaultCode::Busy,
                 "the model is at its limit of concurrent generations (generate.texts_max in model.toml)",
@@ -66,10 +66,10 @@ impl RoutedText<'_> {
             match self.fall_back(&call, deadline, busy).await {
                 Ok(started) => return Ok(started),
                 Err(fault) if deadline <= Instant::now() => return Err(fault.into()),
-                // It is queued after all, as it would be without a route.
+                // The generation is queued on the edge, as it would be without a route.
                 Err(fault) => may_have_run = (fault.executed != Executed::No).then_some(fault),
             }
-            place = self.route.begin_call();
+            in_flight = self.route.begin_call();
         }
         let mut edge = pin!(start_on_cluster(&self.gateway.dispatcher, call.clone()));
         let is_suspect = self.gateway.shared.timeouts.of(&self.route.model).is_some();
@@ -80,12 +80,12 @@ impl RoutedText<'_> {
             match Box::pin(guarded.run(edge.as_mut(), self.fall_back(&call, deadline, stuck_fault()), probe))
                 .await
             {
-                Ending::Edge(started) => started,
-                Ending::Target(started) => return Ok(started),
-                Ending::Neither(error) => return Err(error),
+                CallOutcome::Edge(started) => started,
+                CallOutcome::Target(started) => return Ok(started),
+                CallOutcome::Neither(error) => return Err(error),
             }
         } else if overflows && !call.waits_for_reading {
-            // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
+            // The call's timeout also applies between tokens, so it cannot be shortened to the remaining time.
             let late = |_| Fault::new(FaultCode::DeadlineExceededRunning, "no token came within the timeout");
             timeout_at(deadline, edge).await.map_err(late)?
         } else {
@@ -93,12 +93,16 @@ impl RoutedText<'_> {
         };
         let error = match started {
             Ok(stream) => {
-                return Ok((TokenStream::Node(Box::new(stream)), Arc::clone(&self.route.edge), Some(place)));
+                return Ok((
+                    TokenStream::Node(Box::new(stream)),
+                    Arc::clone(&self.route.edge),
+                    Some(in_flight),
+                ));
             }
             Err(error) if !is_routable => return Err(error),
             Err(error) => error,
         };
-        drop(place);
+        drop(in_flight);
         let fallen_back = self.fall_back(&call, deadline, error.fault.clone()).await;
         fallen_back.map_err(|fault| {
             let earlier = may_have_run.filter(|_| fault.executed == Executed::No);
@@ -107,21 +111,22 @@ impl RoutedText<'_> {
     }
 
     /// Whether this gateway alone keeps all the model's nodes busy, and a target would take the overflow.
-    fn would_wait(self, place: &EdgeCall, call: &TextCall) -> bool {
+    fn would_wait(self, in_flight: &EdgeCall, call: &TextCall) -> bool {
         let rows = u64::from(self.rows);
         // The list of members is costly, so it comes last.
         !self.is_job
             && 0 < rows
-            && rows <= place.ahead
+            && rows <= in_flight.ahead
             && self.route.targets.iter().any(|target| target.is_for(Reason::Full))
-            && rows.saturating_mul(nodes_of(&*self.gateway.cluster, &call.params.model) as u64) <= place.ahead
+            && rows.saturating_mul(nodes_of(&*self.gateway.cluster, &call.params.model) as u64)
+                <= in_flight.ahead
     }
 
     async fn fall_back(self, call: &TextCall, deadline: Instant, edge: Fault) -> Result<Started, Fault> {
-        self.walk(call, deadline, Fallback::new(self.route, self.egress, edge)).await
+        self.try_targets(call, deadline, Fallback::new(self.route, self.egress, edge)).await
     }
 
-    async fn walk(
+    async fn try_targets(
         self,
         call: &TextCall,
         deadline: Instant,
@@ -141,7 +146,7 @@ impl RoutedText<'_> {
         while let Some((target, reason)) = fallback.next_target() {
             match attempt.generate(target, call).await {
                 Ok(stream) => {
-                    target.count_answer(reason);
+                    target.count_response(reason);
                     return Ok((stream, Arc::new(Source::of(&target.name, reason)), None));
                 }
                 Err(miss) => {

@@ -161,7 +161,7 @@ pub const PROMPT_FIELDS: &[Field] = &[
     Field::ignored("reasoning_format", NO_TEMPLATE),
 ];
 
-/// What a generation reads or rejects in code, whatever its protocol.
+/// The fields that are read or rejected in code, for every protocol.
 pub(super) const READ_ELSEWHERE: &[Field] = &[
     Field::honoured("n"),
     Field::honoured("logprobs"),

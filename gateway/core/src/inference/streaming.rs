@@ -42,7 +42,7 @@ impl Preview {
 
 type Decoder<'a> = Box<dyn FnOnce(&Inference<'_>, &[u8]) -> Option<Preview> + Send + 'a>;
 
-/// Follows one upload.
+/// Forwards one upload as it arrives.
 pub(crate) struct Forwarder<'a> {
     /// Taken once `head_bytes` have arrived.
     decoder: Option<(Inference<'a>, Decoder<'a>)>,
@@ -119,7 +119,7 @@ impl Inference<'_> {
     }
 }
 
-/// Tells when a client has become too slow. Pure.
+/// Detects when a client has become too slow. Pure.
 struct Pace {
     received: usize,
     due: Instant,

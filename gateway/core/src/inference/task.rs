@@ -1,5 +1,7 @@
-//! Tasks: inputs that are no tensors of the model, such as an image or texts. The node does the pre- and postprocessing;
-//! the gateway only carries them, so that limits, failover and deadlines are those of any inference.
+//! Tasks, whose inputs are not the model's tensors but an image or texts, for example.
+//!
+//! The node does the pre- and postprocessing. The gateway only forwards the input, so limits, failover and deadlines
+//! are those of any inference.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -21,7 +23,7 @@ use crate::{
 /// The task that a route needs of its model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskRoute {
-    /// Any whose task on the wire is [`Task::Predict`].
+    /// Any task that is sent as [`Task::Predict`].
     Predict,
     Rerank,
     Embed,
@@ -43,7 +45,7 @@ pub struct TaskModel {
     /// `None` unless the client named one: the gateway's list may be a moment old, so the node chooses.
     version: Option<ModelVersion>,
     task: Task,
-    /// `None` while it waits to be loaded on demand.
+    /// The task's specification; `None` while the model waits to be loaded on demand.
     pub spec: Option<&'static TaskSpec>,
 }
 
@@ -71,25 +73,24 @@ impl TaskModel {
     }
 }
 
-/// The one input of a task, of BYTES.
+/// The single input of a task, a BYTES tensor.
 pub struct TaskInput {
-    /// The name of the input.
     name: &'static str,
     elements: u32,
-    /// The texts or documents in it, each of which is charged as a call.
+    /// The number of texts or documents, each of which is charged as a call.
     items: u32,
-    /// Its bytes, each element led by its length.
+    /// The tensor's bytes, with a length prefix before each element.
     pieces: Vec<Bytes>,
     parameters: Parameters,
 }
 
 impl TaskInput {
-    /// An input with one element per item. `tensor` has each element led by its length.
+    /// An input with one element per item. Each element of `tensor` has a length prefix.
     pub fn many(name: &'static str, items: u32, tensor: Bytes, parameters: Parameters) -> Self {
         Self { name, elements: items, items, pieces: vec![tensor], parameters }
     }
 
-    /// The same input, charged as this many calls.
+    /// Sets the number of calls that the input is charged as.
     #[must_use]
     pub fn with_items(self, items: u32) -> Self {
         Self { items, ..self }
@@ -98,7 +99,7 @@ impl TaskInput {
     /// An input whose one element holds all items. The element is not copied.
     ///
     /// # Errors
-    /// It is too long for a tensor.
+    /// The element is too long for a tensor.
     pub fn one(
         name: &'static str,
         items: u32,
@@ -131,7 +132,7 @@ impl TaskInput {
 pub struct TaskResponse {
     pub model: ModelName,
     pub version: ModelVersion,
-    /// Of a station's prediction, unless that cannot be read.
+    /// The summary of a station's prediction, unless that is malformed.
     pub summary: Option<Box<Summary>>,
     outputs: Vec<Tensor>,
     room: Reservation,
@@ -142,7 +143,7 @@ pub struct TaskResponse {
 /// The encoded response of a task, for any protocol.
 pub struct TaskBody {
     pub bytes: Vec<u8>,
-    /// Covers the bytes until they are written.
+    /// The memory reserved for `bytes` until they are written.
     pub room: Reservation,
     pub flight: Flight,
 }
@@ -168,7 +169,7 @@ impl Inference<'_> {
         if !has_task && !models::takes_requests(model) && !is_covered() {
             return Err(models::not_ready(model));
         }
-        // Of a model that loads on demand, or that its route stands in for, the node or the target decides.
+        // For a model that loads on demand, or that its route stands in for, the node or the target decides.
         if !has_task && !models::has_unknown_tasks(model) {
             return Err(missing_task(model, route));
         }
@@ -184,7 +185,7 @@ impl Inference<'_> {
         models::only_reranker(&self.gateway.models(), self.caller).map(str::to_owned)
     }
 
-    /// Runs a task. `room` covers the input, and is freed when the node has answered.
+    /// Runs a task. `room` is the input's memory reservation, and is released when the node has responded.
     ///
     /// # Errors
     /// The gateway rejects the request, the call fails, or the node's response is malformed.
@@ -225,12 +226,12 @@ impl TaskResponse {
         found.ok_or_else(|| self.broken(&format!("it has no output {name} of {datatype}")))
     }
 
-    /// Who answered, if the model has a route.
+    /// The source of the response, if the model has a route.
     pub fn source(&self) -> Option<&Source> {
         self.flight.source.as_deref()
     }
 
-    /// The fault of an answer that is not what was asked for.
+    /// The fault for an invalid response from the node.
     pub fn broken(&self, problem: &str) -> Fault {
         broken_answer(self.node, problem)
     }
@@ -243,7 +244,7 @@ impl TaskResponse {
     /// Encodes the response, in the worker pool if it is large. `echoed_bytes` come from the request, not the outputs.
     ///
     /// # Errors
-    /// `write` fails, or there is no room for what it wrote.
+    /// `write` fails, or the memory budget is exhausted.
     pub async fn encode(
         self,
         echoed_bytes: usize,
@@ -257,10 +258,10 @@ impl TaskResponse {
         .await
     }
 
-    /// The response with this body.
+    /// Returns the response with `bytes` as its body.
     ///
     /// # Errors
-    /// There is no room for it.
+    /// The memory budget is exhausted.
     pub fn with_body(mut self, bytes: Vec<u8>) -> Result<TaskBody, InferenceError> {
         self.room.grow(bytes.len()).map_err(|fault| self.failed(fault))?;
         Ok(TaskBody { bytes, room: self.room, flight: self.flight })
@@ -296,7 +297,7 @@ fn missing_task(model: &ModelInfo, route: TaskRoute) -> Fault {
     invalid(format!("the model {name} version {version} has no {sections} task: {why}"))
 }
 
-/// Says what a model does, and at which route.
+/// Describes a model's task and its endpoint.
 fn own_route(model: &ModelInfo) -> Option<String> {
     if let Some(spec) = TaskSpec::of(model, Task::Predict).or_else(|| TaskSpec::of(model, Task::Embed)) {
         return Some(format!("it {} at POST {}", spec.action, spec.path_for(model.name.as_str())));

@@ -15,7 +15,7 @@ impl Inference<'_> {
     /// applies: another model's tokens would be wrong.
     ///
     /// # Errors
-    /// The gateway rejects the request, it is invalid, or no node answers.
+    /// The gateway rejects the request, it is invalid, or no node responds.
     pub async fn tokenize(
         mut self,
         model: &LanguageModel,

@@ -1,8 +1,8 @@
 //! JSON whose lists and objects take memory only up to their limit.
 //!
-//! Each entry of a list costs its sender two bytes, and takes up to a hundred here: without this, a body within its
-//! limit would become gigabytes before anybody had counted its entries. One entry more than the limit is kept, so that
-//! whoever wanted fewer sees it and says so in words; the rest is read over.
+//! A list entry costs its sender two bytes, and takes up to a hundred in memory, so a body within the size limit could
+//! grow to gigabytes before its entries were counted. One entry beyond the limit is kept, so that the caller can detect
+//! and report the excess. The rest are skipped.
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, marker::PhantomData};
 
@@ -49,7 +49,7 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Entries<T, MAX
     }
 }
 
-/// The first `MAX` members of an object, and one more where there are more. A name that is there twice is an error.
+/// The first `MAX` members of an object, and one more where there are more. A duplicate name is an error.
 #[derive(Debug, Default)]
 pub struct Object<'a, const MAX: usize>(pub BTreeMap<String, &'a RawValue>);
 
@@ -82,7 +82,7 @@ impl<'de, const MAX: usize> Visitor<'de> for Members<MAX> {
     }
 }
 
-/// What is written as an object and as nothing else: `serde_json` would also take an array with the fields' values.
+/// A struct that must be written as an object: `serde_json` would also accept an array of the fields' values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Named<T>(pub T);
 
@@ -92,7 +92,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Named<T> {
     }
 }
 
-/// A text, which is a slice of the JSON where nothing in it is escaped.
+/// A string that borrows from the JSON unless it contains escapes.
 #[derive(Debug, Deserialize)]
 pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 

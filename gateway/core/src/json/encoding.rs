@@ -6,18 +6,19 @@ use lineside_wire::Fault;
 
 use crate::transport::body::Reservation;
 
-/// What UTF-8 may begin with, and nobody needs.
+/// The byte order mark, which is optional and redundant in UTF-8.
 pub const MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The JSON of a body as UTF-8, without a byte order mark. Only UTF-16 is copied, and takes room for it. What is of another
-/// encoding stays as it is: once it was rejected, [`or_encoding`] names that.
+/// Converts a JSON body to UTF-8 without a byte order mark. Only UTF-16 is copied, which grows the reservation.
+///
+/// Other encodings are left unchanged. If the body is then rejected, [`or_encoding`] explains why.
 ///
 /// # Errors
-/// There is no room.
+/// The memory budget is exhausted.
 pub fn utf8(json: Bytes, room: &mut Reservation) -> Result<Bytes, Fault> {
     match json[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            // Its copy, and the text, of which each character takes three bytes at most in the place of two.
+            // Reserve for the copy, and for the UTF-8 text, which takes at most three bytes for every two.
             room.grow(json.len() + json.len() / 2 * 3)?;
             Ok(read(json.to_vec()).map_or(json, Bytes::from))
         }
@@ -26,7 +27,7 @@ pub fn utf8(json: Bytes, room: &mut Reservation) -> Result<Bytes, Fault> {
     }
 }
 
-/// What is wrong with a body that was rejected: its encoding where that is it, else what the parser said.
+/// Returns the fault for a rejected body: its encoding if that is the cause, else the parser's `fault`.
 pub fn or_encoding(json: &[u8], fault: Fault) -> Fault {
     if std::str::from_utf8(json).is_ok() {
         return fault;

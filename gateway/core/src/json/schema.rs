@@ -3,7 +3,7 @@
 use schemars::{Schema, generate::SchemaSettings, transform::RecursiveTransform};
 use serde_json::{Map, Value};
 
-/// Settings for schemas that lie in a document's `components`.
+/// Settings for the schemas in a document's `components`.
 pub fn settings() -> SchemaSettings {
     SchemaSettings::draft2020_12()
         .with(|settings| settings.definitions_path = "/components/schemas".into())
@@ -22,8 +22,8 @@ pub fn add_written(all: &mut Map<String, Value>, written: Value) {
     }
 }
 
-/// Takes out what says nothing to a client: the width of a number, the lines and links of a comment, and null where something is
-/// left out.
+/// Removes what is irrelevant to a client: number formats, line breaks and links in descriptions, and null in optional
+/// fields.
 fn plain(schema: &mut Schema) {
     schema.remove("format");
     if let Some(Value::String(about)) = schema.get_mut("description") {
@@ -44,7 +44,7 @@ fn plain(schema: &mut Schema) {
                 property.insert("type".to_owned(), only);
             }
         }
-        // The form of an optional type with a name of its own: that, or null.
+        // An optional named type is an `anyOf` of that type and null.
         if let Some(Value::Array(mut forms)) = property.remove("anyOf") {
             forms.retain(|form| form["type"] != "null");
             if let [Value::Object(only)] = &mut forms[..] {

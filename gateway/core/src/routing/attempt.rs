@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Time to find out whether the link is down after a job's call has failed.
-const PROBE_WITHIN: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the attempts of one request have in common.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ pub(crate) struct Attempt<'a> {
 /// The tokens of a generation, from a node or from an upstream.
 pub(crate) enum TokenStream {
     Node(Box<TextStream>),
-    /// With the gateway that called it.
+    /// An upstream's stream, with the id of the gateway that called it.
     Upstream(Box<UpstreamStream>, NodeId),
 }
 
@@ -76,7 +76,7 @@ impl Attempt<'_> {
         // A model that is not loaded now may still be described.
         let unloaded = || find(&models, self.route.model.as_str(), None).ok();
         let own = self.route.own(&models).or_else(|| unloaded().filter(|model| !model.inputs.is_empty()));
-        // A full or absent edge has not looked at the request.
+        // A full or absent edge has not validated the request.
         let checked = match own {
             Some(own) => check_inputs(own, params),
             None => target.with_model(&models, |model| check_inputs(model, params)).unwrap_or(Ok(())),
@@ -97,7 +97,7 @@ impl Attempt<'_> {
             Some(upstream) => self.infer_upstream(target, upstream, params, payload).await?,
             None => self.infer_locally(target, params, payload).await?,
         };
-        // Again, since the description is renewed when another version answers.
+        // Check again, since the description is refreshed when another version responds.
         let problem = mismatch()
             .or_else(|| conform::response(own, params, &reply.result.outputs, &reply.payload).err());
         target.set_problem(problem.clone());
@@ -135,7 +135,7 @@ impl Attempt<'_> {
         payload: &PayloadBuilder,
     ) -> Result<(InferReply, Reservation), Miss> {
         let Dispatcher { cluster, tracer, .. } = self.dispatcher;
-        // Before it is charged to a budget: no node has looked at the file.
+        // No node has validated the file, so check it before it is charged to a budget.
         if params.task == Some(Task::Predict)
             && matches!(&params.inputs[..], [only] if only.name == Task::IMAGE)
             && let Some(format) = truncated_format(&escalation::input(payload))
@@ -208,7 +208,7 @@ impl Attempt<'_> {
         }
         let params = GenerateParams { model: local_name(target)?, ..call.params.clone() };
         let call = TextCall { params, known_at: None, ..call.clone() };
-        // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
+        // The call's timeout also applies between tokens, so it cannot be shortened to the remaining time.
         let started = timeout_at(self.deadline, start_on_cluster(self.dispatcher, call)).await;
         let stream = started.map_err(|_| late(FaultCode::DeadlineExceededRunning))?;
         Ok(TokenStream::Node(Box::new(stream.map_err(|error| error.fault)?)))
@@ -232,7 +232,7 @@ impl Attempt<'_> {
 
     async fn miss(self, target: &Target, upstream: &Arc<Upstream>, error: UpstreamError) -> Miss {
         if error.failure == UpstreamFailure::Missing {
-            // So that `status` shows it.
+            // Refresh, so that `status` reports the missing model.
             target.description.refresh_soon();
         }
         if error.failure == UpstreamFailure::Unauthorized {
@@ -241,7 +241,7 @@ impl Attempt<'_> {
         // A job that was in flight when the link went down waits like the others, and loses no attempt.
         if self.is_job
             && matches!(error.failure, UpstreamFailure::Timeout | UpstreamFailure::Failed)
-            && let Err(down) = upstream.probe(Instant::now() + PROBE_WITHIN).await
+            && let Err(down) = upstream.probe(Instant::now() + PROBE_TIMEOUT).await
             && matches!(down.failure, UpstreamFailure::Unavailable | UpstreamFailure::Timeout)
         {
             return Fault::new(FaultCode::Unreachable, down.fault.message).into();
@@ -281,7 +281,7 @@ fn check_inputs(model: &ModelInfo, params: &InferParams) -> Result<(), Fault> {
     if params.task.is_some() || model.inputs.is_empty() {
         return Ok(());
     }
-    // Other servers have optional inputs, and do not say which.
+    // Other servers have optional inputs, and do not mark them.
     let is_absent = |spec: &&TensorSpec| params.inputs.iter().all(|input| input.name != spec.name);
     let absent = model.inputs.iter().filter(|_| model.engine.is_some()).find(is_absent);
     for input in &params.inputs {

@@ -1,4 +1,4 @@
-//! Keeps waiting jobs from going again and again to a target that cannot take them. Pure.
+//! Backoff for queued jobs whose target cannot accept them. Pure.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -7,16 +7,16 @@ use std::{
 
 use tokio::time::Instant;
 
-/// How long no job leaves after an upstream has rejected the key. Another cluster blocks a client that sends a wrong
-/// key ten times a minute.
+/// How long jobs are held back after an upstream has rejected the key. Another cluster blocks a client that sends a
+/// wrong key ten times a minute.
 const KEY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The pause of an escalation whose target fails is a quarter of the outage so far, within these limits: each try reads
-/// an image from the disk, and thousands can be waiting.
+/// The backoff of a failed escalation is a quarter of the outage so far, within these limits: each attempt reads an
+/// image from the disk, and thousands can be waiting.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
-/// What a target's last failures mean for its jobs.
+/// The backoff state of one target's jobs.
 #[derive(Default)]
 pub(super) struct JobBackoff(Mutex<Failures>);
 
@@ -42,7 +42,7 @@ impl JobBackoff {
         }
     }
 
-    /// Records a failed escalation, and returns the pause of its job.
+    /// Records a failed escalation, and returns the backoff of its job.
     pub(super) fn fail(&self, now: Instant) -> Duration {
         let mut failures = self.failures();
         let current = failures.outage.filter(|(_, last)| now < *last + 2 * PAUSE_MAX);

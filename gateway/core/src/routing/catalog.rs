@@ -1,4 +1,4 @@
-//! What is known of the models at upstreams, and how routed models appear in the model lists.
+//! Descriptions of the models at upstreams, and the entries of routed models in the model lists.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -18,21 +18,21 @@ use super::{Route, Routing, Target};
 use crate::cluster::{Cluster, models};
 
 /// Longest wait for a model's description.
-const DESCRIBE_WITHIN: Duration = Duration::from_secs(10);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two requests for one description: the first, and the longest after doubling. Another cluster blocks
 /// a client that sends a wrong key ten times a minute.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What an upstream last said of a target's model.
+/// An upstream's latest description of a target's model.
 #[derive(Default)]
 pub(super) struct Description {
     model: ArcSwapOption<ModelInfo>,
-    /// Why there is none, where the upstream's own status does not say it.
+    /// Why the last fetch failed, unless the upstream's own status shows that.
     error: ArcSwapOption<String>,
     stale: Notify,
-    /// When a response of another version last renewed it.
+    /// When a response from another version last refreshed the description.
     followed: Mutex<Option<Instant>>,
 }
 
@@ -81,7 +81,7 @@ impl Target {
             }
             // While the link is down, nothing is sent, and so there is no reason to wait longer.
             if self.is_reachable() {
-                self.describe(Instant::now() + DESCRIBE_WITHIN).await;
+                self.describe(Instant::now() + DESCRIBE_TIMEOUT).await;
                 sleep(pause).await;
                 pause = PAUSE_MAX.min(2 * pause);
             } else {
@@ -105,7 +105,7 @@ impl Target {
                 self.description.model.store(Some(Arc::new(model)));
                 None
             }
-            // This says nothing of the model.
+            // An overload is no evidence about the model.
             Err(error) if error.failure == UpstreamFailure::Full => return,
             // The upstream's own status shows it.
             Err(_) if !self.is_reachable() => None,
@@ -114,11 +114,11 @@ impl Target {
         self.description.error.store(error.map(Arc::new));
     }
 
-    /// Renews the description if a response came from another version, which may have other labels.
+    /// Refreshes the description if a response came from another version, which may have other labels.
     pub(super) async fn follow_version(&self, version: Option<ModelVersion>, deadline: Instant) {
         let described = self.description.model();
         if described.as_deref().is_some_and(models::awaits_first_load) {
-            // It has been loaded now, and so its inputs and tasks are known.
+            // The request has loaded the model, so its inputs and tasks are known.
             self.description.refresh_soon();
         }
         let known = described.map(|model| model.version);
@@ -127,14 +127,14 @@ impl Target {
         }
         let now = Instant::now();
         {
-            // During a canary rollout there, two versions answer in turn.
+            // During a canary rollout at the upstream, two versions respond in turn.
             let mut followed = self.description.followed.lock().unwrap_or_else(PoisonError::into_inner);
             if followed.is_some_and(|at| now < at + PAUSE_MIN) {
                 return;
             }
             *followed = Some(now);
         }
-        // The response is there already, and must still reach its caller.
+        // Use half of the remaining time, since the response must still reach its caller.
         self.describe(now + deadline.saturating_duration_since(now) / 2).await;
     }
 
@@ -153,7 +153,7 @@ impl Route {
         let described = self.stand_ins().find_map(|target| target.with_model(models, ModelInfo::clone));
         let is_ready = self.is_ready(models);
         let unavailable = || format!("its target {} does not answer: see `lineside upstreams`", first.name);
-        // Listed as READY, a model whose tasks nobody knows yet would seem to have none.
+        // Listed as READY, a model whose tasks are still unknown would seem to have none.
         let awaits_load = described.as_ref().is_some_and(models::awaits_first_load);
         let ModelInfo { version, inputs, outputs, tasks, engine, .. } =
             described.unwrap_or_else(|| ModelInfo {
@@ -197,12 +197,12 @@ impl Route {
         Some(versions().map(described).collect())
     }
 
-    /// Whether a target would answer now in place of the model.
+    /// Whether a target could stand in for the model now.
     fn is_ready(&self, models: &[ModelInfo]) -> bool {
-        let is_there = |target: &Target| {
+        let is_described = |target: &Target| {
             target.with_model(models, |_| ()).is_some() && target.description.error().is_none()
         };
-        self.stand_ins().any(|target| is_there(target) && target.is_reachable())
+        self.stand_ins().any(|target| is_described(target) && target.is_reachable())
     }
 }
 
@@ -217,7 +217,7 @@ impl Routing {
         route.with_stand_in(&models).unwrap_or(models)
     }
 
-    /// Whether a request for this listed model would be answered now, by a node or by a target.
+    /// Whether a request for this listed model would be served now, by a node or by a target.
     pub(crate) fn is_ready(&self, cluster: &dyn Cluster, model: &ModelInfo) -> bool {
         let route = || self.route(model.name.as_str());
         models::takes_requests(model) || route().is_some_and(|route| route.is_ready(&cluster.models()))
@@ -229,7 +229,7 @@ impl Routing {
         if route.own(&cluster.models()).is_some() {
             return 0;
         }
-        // Half of an upstream's concurrency stays free for callers who wait.
+        // Half of an upstream's concurrency is reserved for live requests.
         let capacity = |target: &Target| match &target.upstream {
             Some(upstream) => {
                 let free = upstream.capacity().saturating_sub(upstream.config().concurrency_max as usize / 2);

@@ -1,4 +1,4 @@
-//! Test requests with made-up input, for `lineside upstreams --check`.
+//! Test requests with synthetic input, for `lineside upstreams --check`.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use super::{Attempt, Route, Routing, Target};
 use crate::{dispatch::Dispatcher, errors::invalid};
 
-/// A gray image of 64 by 64 pixels, as PNG.
+/// A grey image of 64 by 64 pixels, as PNG.
 const IMAGE: &[u8] = include_bytes!("check.png");
 
-/// Largest made-up tensor: a description from outside must not take the gateway's memory.
+/// Maximum size of a synthetic tensor, so that an upstream's description cannot exhaust the gateway's memory.
 const TENSOR_BYTES_MAX: u64 = 32 << 20;
 
 /// The result of a test request to a target.
@@ -26,11 +26,11 @@ pub struct TargetCheck {
     pub model: ModelName,
     pub target: TargetConfig,
     pub took: Duration,
-    /// What was sent and came back, or what is wrong.
+    /// A summary of the test, or the error.
     pub outcome: Result<String, String>,
 }
 
-/// Sends a test request with made-up input to each target of this upstream, or of all.
+/// Sends a test request with synthetic input to each target of this upstream, or of all upstreams.
 pub(crate) fn check<'a>(
     routing: &'a Routing,
     dispatcher: &'a Dispatcher,
@@ -94,7 +94,7 @@ async fn check_one(attempt: Attempt<'_>, target: &Target) -> Result<String, Faul
     let model = own.unwrap_or(&described);
     if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
         return match generate(attempt, target).await {
-            // OpenAI's model list does not say whether a model generates or embeds.
+            // OpenAI's model list does not show whether a model generates or embeds.
             Err(fault) if model.tasks.contains(&Task::Embed) => {
                 infer(attempt, target, model, &described).await.map_err(|_| fault)
             }
@@ -107,7 +107,7 @@ async fn check_one(attempt: Attempt<'_>, target: &Target) -> Result<String, Faul
     let is_lineside =
         target.upstream.as_ref().is_none_or(|upstream| upstream.config().protocol == Protocol::Lineside);
     match infer(attempt, target, model, &described).await {
-        // Another server rejects a request that it cannot read in the same way, and then it rejects all.
+        // Other servers return the same error for a format that they cannot parse, which would affect every request.
         Err(fault) if fault.code == FaultCode::InvalidParams && is_lineside => {
             Ok(format!("the model exists, but no valid test input could be generated: {}", fault.message))
         }
@@ -142,17 +142,17 @@ async fn infer(
         InputMedia::Text if spec.task == Task::Embed => Some((Task::TEXT, &b"Hello"[..])),
         InputMedia::Text => Some((Task::DOCUMENT, b"Hello")),
         InputMedia::Json => Some((Task::DOCUMENT, spec.example.as_bytes())),
-        // Its columns are not known here.
+        // The table's columns are not known here.
         InputMedia::Table => None,
     });
     let (task, inputs, done) = match document {
         Some((name, element)) => {
             let spec = TensorSpec { name: name.to_owned(), datatype: Datatype::Bytes, shape: vec![1] };
-            (task, vec![made_up(&spec, element)?], format!("answered a synthetic {name}"))
+            (task, vec![synthetic_tensor(&spec, element)?], format!("answered a synthetic {name}"))
         }
         None => {
             let specs = if model.inputs.is_empty() { &described.inputs } else { &model.inputs };
-            let inputs = specs.iter().map(|spec| made_up(spec, b"0")).collect::<Result<_, _>>()?;
+            let inputs = specs.iter().map(|spec| synthetic_tensor(spec, b"0")).collect::<Result<_, _>>()?;
             (None, inputs, "answered tensors of zeros".to_owned())
         }
     };
@@ -172,7 +172,7 @@ async fn infer(
 }
 
 /// A tensor of zeros, or of this `element` for BYTES. Variable dimensions are 1.
-fn made_up(spec: &TensorSpec, element: &[u8]) -> Result<(TensorHeader, Bytes), Fault> {
+fn synthetic_tensor(spec: &TensorSpec, element: &[u8]) -> Result<(TensorHeader, Bytes), Fault> {
     let shape: Vec<u64> = spec.shape.iter().map(|dim| u64::try_from(*dim).unwrap_or(1)).collect();
     let one = match spec.datatype.width() {
         Some(width) => vec![0; width],

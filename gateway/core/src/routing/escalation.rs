@@ -1,4 +1,4 @@
-//! Asks a target about a prediction that is unsure, or was drawn for an audit: at once, or as a job.
+//! Escalates a prediction that is unsure, or was sampled for an audit, to a target: immediately, or as a job.
 
 use std::{sync::Weak, time::Duration};
 
@@ -26,19 +26,19 @@ const ESCALATION: HeaderName = HeaderName::from_static("x-lineside-escalation");
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
 /// Longest time that the edge's prediction waits for its job to be stored.
-const SUBMIT_WITHIN: Duration = Duration::from_millis(500);
+const SUBMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The job's side of an escalation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Escalation {
     reason: Reason,
     target: String,
-    /// What the edge had decided.
+    /// The edge's decision.
     decision: String,
 }
 
 impl Escalation {
-    /// Reads the headers of a job that runs.
+    /// Reads the escalation from the headers of a running job.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         let (reason, rest) = headers.get(ESCALATION)?.to_str().ok()?.split_once(' ')?;
         let (target, decision) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -46,7 +46,7 @@ impl Escalation {
         Some(Self { reason, target: target.to_owned(), decision: decision.to_owned() })
     }
 
-    /// Asks the target, if the route and the caller still allow it.
+    /// Calls the target, if the route and the caller still allow it.
     pub(crate) async fn run(
         &self,
         attempt: Attempt<'_>,
@@ -69,12 +69,12 @@ impl Escalation {
             return Err(pause(Fault::new(FaultCode::Unreachable, text)));
         }
         match attempt.infer(target, request.params, request.payload).await {
-            Ok((reply, room)) => {
+            Ok((reply, reservation)) => {
                 target.backoff.succeed();
-                target.count_answer(self.reason);
+                target.count_response(self.reason);
                 target.count_comparison(decision(&reply).await == self.decision);
                 let source = Source::of_reply(&target.name, self.reason, &reply);
-                Ok((reply, room, source))
+                Ok((reply, reservation, source))
             }
             Err(miss) => {
                 target.count_failure();
@@ -121,16 +121,16 @@ impl Route {
 pub(crate) async fn escalate(
     attempt: Attempt<'_>,
     request: Prediction<'_>,
-    (mut reply, mut room, mut source): (InferReply, Reservation, Source),
+    (mut reply, mut reservation, mut source): (InferReply, Reservation, Source),
 ) -> (InferReply, Reservation, Source) {
     // The edge has failed this part, and no target may pass it on such an image.
     if image_check::has_failed(document(&reply)).await {
         unsure::clean(&mut reply.result.parameters);
-        return (reply, room, source);
+        return (reply, reservation, source);
     }
     let margin = MARGIN_MAX.min(attempt.deadline.saturating_duration_since(Instant::now()) / 10);
     let attempt = Attempt { deadline: attempt.deadline - margin, ..attempt };
-    // A target that answered for the edge is not asked twice, nor is one before it.
+    // A target that stood in for the edge is not called again, nor is any before it.
     let targets = &attempt.route.targets;
     let first = targets.iter().position(|target| target.name == source.name).map_or(0, |at| at + 1);
     for target in &targets[first..] {
@@ -153,10 +153,10 @@ pub(crate) async fn escalate(
             .then(|| attempt.route.prepared(request.params, &attempt.dispatcher.cluster.models()));
         match attempt.infer(target, prepared.as_ref().unwrap_or(request.params), request.payload).await {
             Ok(better) => {
-                target.count_answer(reason);
+                target.count_response(reason);
                 target.count_comparison(decision(&better.0).await == decision(&reply).await);
                 source = Source::of_reply(&target.name, reason, &better.0);
-                (reply, room) = better;
+                (reply, reservation) = better;
             }
             Err(miss) => {
                 target.count_failure();
@@ -165,7 +165,7 @@ pub(crate) async fn escalate(
         }
     }
     unsure::clean(&mut reply.result.parameters);
-    (reply, room, source)
+    (reply, reservation, source)
 }
 
 async fn judge(target: &Target, reply: &InferReply) -> Option<Reason> {
@@ -198,12 +198,12 @@ pub(super) fn input(payload: &PayloadBuilder) -> Bytes {
     }
 }
 
-/// The only element of a BYTES tensor, without the length before it.
+/// The only element of a BYTES tensor, without its length prefix.
 fn element(tensor: &Bytes) -> Bytes {
     tensor.slice(size_of::<u32>().min(tensor.len())..)
 }
 
-/// Stores the job that asks `target`, and returns its id.
+/// Submits the job that calls `target`, and returns its id.
 async fn submit(
     attempt: Attempt<'_>,
     request: Prediction<'_>,
@@ -217,8 +217,8 @@ async fn submit(
     stored.headers.push((ESCALATION.to_string(), escalation));
     let model = request.params.model.to_string();
     let job = NewJob { owner: request.owner, model, request: stored, ..NewJob::default() };
-    let deadline = attempt.deadline.min(Instant::now() + SUBMIT_WITHIN);
-    // After a timeout the job is stored all the same, and only its id is not known.
+    let deadline = attempt.deadline.min(Instant::now() + SUBMIT_TIMEOUT);
+    // After a timeout the job is still stored, but its id is unknown.
     let submitted =
         timeout_at(deadline, store.submit(job, unix_ms(attempt.routing.clock.now()))).await.ok()?;
     let problem = submitted.as_ref().err().map(|error| format!("its jobs cannot be stored: {error}"));

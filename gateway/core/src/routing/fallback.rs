@@ -1,4 +1,4 @@
-//! Decides which target follows a failure, and which fault the caller gets if none answers. Pure.
+//! Decides which target follows a failure, and which fault the caller gets if none responds. Pure.
 
 use std::{slice, sync::Arc};
 
@@ -57,7 +57,7 @@ fn reasons_of(fault: &Fault) -> &'static [Reason] {
         FaultCode::ModelUnavailable | FaultCode::Draining | FaultCode::Unreachable => {
             &[Reason::Missing, Reason::Failed]
         }
-        // A node rejects with the second what it could not start in time.
+        // A node rejects a call that it could not start in time with `DeadlineExceeded`.
         FaultCode::Busy | FaultCode::DeadlineExceeded => &[Reason::Full],
         FaultCode::Lost
         | FaultCode::Internal
@@ -76,15 +76,15 @@ fn reasons_of(fault: &Fault) -> &'static [Reason] {
     }
 }
 
-/// The walk along a route's targets after the edge has failed.
+/// Iterates over a route's targets after the edge has failed.
 pub(crate) struct Fallback<'a> {
     targets: slice::Iter<'a, Arc<Target>>,
     egress: Egress,
     edge: Miss,
-    /// The miss that says most: the last one, unless an earlier target may have run the request.
+    /// The most informative miss: the last one, unless an earlier target may have run the request.
     miss: Option<Miss>,
     last_reasons: &'static [Reason],
-    /// Why an upstream was passed over.
+    /// Why an upstream was skipped.
     prohibition: Option<&'static str>,
     /// Whether the cluster's own models can take the request.
     is_for_nodes: bool,
@@ -104,7 +104,7 @@ impl<'a> Fallback<'a> {
         }
     }
 
-    /// The walk for a request that no node can take, which `rejection` says: the model that it needs is missing here.
+    /// Creates the fallback for a request that needs a model which no node has. `rejection` is the edge's fault.
     pub(crate) fn beyond_nodes(route: &'a Route, egress: Egress, rejection: Fault) -> Self {
         let edge =
             Miss { fault: rejection.clone(), reasons: &[Reason::Missing, Reason::Failed], is_skip: false };
@@ -129,7 +129,7 @@ impl<'a> Fallback<'a> {
         if !miss.is_skip {
             self.last_reasons = miss.reasons;
             if miss.reasons.is_empty() {
-                // The request is invalid, and must not be shown to further servers.
+                // The request is invalid, and must not be sent to further servers.
                 self.targets = [].iter();
             }
         }
@@ -155,13 +155,13 @@ impl<'a> Fallback<'a> {
                 None => edge,
             };
         };
-        // The edge's fault was expected here, and the caller needs to know what became of the target.
+        // The edge's fault was expected here, and the caller needs the target's.
         if edge.code == FaultCode::ModelNotFound || !self.is_for_nodes {
             return target;
         }
         // `executed: no` and 503 promise that nothing ran.
         let has_run = edge.executed == Executed::No && target.executed != Executed::No;
-        // After a 503, clients and jobs would send what the target has rejected again and again.
+        // After a 503, clients and jobs would keep retrying a request that the target has rejected.
         let is_invalid = reasons.contains(&Reason::Missing) && target_reasons.is_empty();
         if has_run || (is_invalid || reasons == [Reason::Context]) && !is_skip {
             return Fault {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{errors::invalid, worker_pool};
 
-/// The check of a request that the edge has not answered.
+/// The image check of a request that the edge has not served.
 pub(crate) struct StandInCheck {
     /// `None` once the image has passed.
     limits: Option<ImageLimits>,
@@ -80,7 +80,7 @@ impl StandInCheck {
     }
 }
 
-/// Whether a prediction says that its image has failed the check.
+/// Whether a prediction reports that its image has failed the check.
 pub(super) async fn has_failed(prediction: Bytes) -> bool {
     #[derive(Deserialize)]
     struct Checked {

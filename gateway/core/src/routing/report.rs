@@ -1,6 +1,7 @@
 //! The upstreams and routes of one gateway, as `upstreams.list`, the metrics, the web UI and `lineside status` show them.
 //!
-//! A report holds no URL, file name, key or proxy. Its words are strings, so that a reader accepts those of a later release.
+//! A report holds no URL, file name, key or proxy. Its enumerations are strings, so that a reader accepts the values of
+//! a later release.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -36,11 +37,11 @@ pub mod state {
     pub const FAILING: &str = "failing";
     /// Requests are rejected for lack of budget.
     pub const SPENT: &str = "spent";
-    /// It has responded, and nothing is wrong.
+    /// The upstream has responded, and has no problem.
     pub const UP: &str = "up";
-    /// Nothing has been heard from it yet.
+    /// The upstream has not responded yet.
     pub const UNUSED: &str = "unused";
-    /// All of them, in the order of precedence.
+    /// All states, in order of precedence.
     pub const ALL: [&str; 5] = [DOWN, FAILING, SPENT, UP, UNUSED];
 }
 
@@ -61,7 +62,7 @@ pub struct UpstreamRow {
     #[schemars(extend("enum" = state::ALL))]
     pub state: String,
     pub in_flight: u64,
-    /// Moving average of successful requests.
+    /// The moving average latency of successful requests, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency_us: Option<u64>,
     /// Requests by result: `ok`, `cancelled`, or the name of a failure.
@@ -83,11 +84,11 @@ pub struct BudgetRow {
     /// `requests`, `bytes` or `tokens`.
     #[schemars(extend("enum" = ["requests", "bytes", "tokens"]))]
     pub unit: String,
-    /// For the whole cluster.
+    /// The daily limit for the whole cluster.
     pub limit: u64,
-    /// By this gateway, today.
+    /// The amount that this gateway has used today.
     pub used: u64,
-    /// What this gateway can still use today without asking another.
+    /// The amount that this gateway can still use today without requesting more from another gateway.
     pub left: u64,
 }
 
@@ -96,7 +97,7 @@ pub struct BudgetRow {
 #[schemars(rename = "Route")]
 pub struct RouteRow {
     pub model: ModelName,
-    /// Requests for the model, whoever answered.
+    /// Requests for the model, whether the edge or a target served them.
     pub requests: u64,
     pub targets: Vec<TargetRow>,
 }
@@ -105,9 +106,9 @@ pub struct RouteRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Target")]
 pub struct TargetRow {
-    /// As in `X-Lineside-Source`.
+    /// The target's name, as in `X-Lineside-Source`.
     pub name: String,
-    /// `None` is a model of this cluster.
+    /// The target's upstream. Absent for a model of this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<String>,
     pub when: Vec<String>,
@@ -126,7 +127,7 @@ pub struct TargetRow {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckParams {
-    /// `None` is all targets.
+    /// The upstream whose targets are checked; `None` checks all targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<String>,
 }
@@ -141,12 +142,12 @@ pub struct CheckResult {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "TargetCheck")]
 pub struct CheckRow {
-    /// The route's.
+    /// The route's model.
     pub model: ModelName,
     pub target: String,
     pub ok: bool,
     pub took_us: u64,
-    /// What was sent and came back, or what is wrong.
+    /// A summary of the test, or the error.
     pub message: String,
 }
 
@@ -181,7 +182,8 @@ impl UpstreamReport {
         uses(&self.routes, upstream)
     }
 
-    /// Keeps what an API key that is limited to some models may know: their routes, and the upstreams of these.
+    /// Restricts the report for an API key that is limited to some models: keeps their routes, and those routes'
+    /// upstreams.
     pub fn restrict(&mut self, sees_model: impl Fn(&str) -> bool) {
         self.routes.retain(|route| sees_model(route.model.as_str()));
         self.upstreams.retain(|upstream| uses(&self.routes, &upstream.name));

@@ -1,4 +1,4 @@
-//! How long a route's own model has taken to respond: what tells a stuck edge from a slow one.
+//! The response times of a route's own model, which distinguish a stuck edge from a slow one.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -7,13 +7,13 @@ use std::{
 
 use lineside_wire::ModelVersion;
 
-/// With each response the slowest one loses one part in so many: a cold start is forgotten after a few thousand.
+/// The slowest time decays by `1 / DECAY` with each response, so a cold start is forgotten after a few thousand.
 const DECAY: u64 = 1024;
 
-/// Concurrent updates may lose one another, which the next response mends.
+/// The maxima of a model's responses. A concurrent update may be lost, which the next response corrects.
 #[derive(Debug, Default)]
 pub(crate) struct RunTimes {
-    /// Waiting included, in microseconds; 0 before the first response.
+    /// The slowest response including its queue time, in microseconds; 0 before the first.
     slowest: AtomicU64,
     /// The longest input, in bytes.
     largest: AtomicU64,
@@ -22,7 +22,7 @@ pub(crate) struct RunTimes {
 }
 
 impl RunTimes {
-    /// Notes a response of the edge to an input of so many bytes.
+    /// Records a response of the edge to an input of size `bytes`.
     pub(crate) fn record(&self, version: ModelVersion, bytes: usize, took_us: u64) {
         let slowest = self.slowest.load(Relaxed);
         self.slowest.store((slowest - slowest / DECAY).max(took_us).max(1), Relaxed);

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::cluster::timeouts::{Streak, TIMEOUTS_MAX, WAIT_MIN};
 
-/// A call is overdue after so many times the longest known run time.
+/// A call is overdue after this multiple of the longest known run time.
 const OVERDUE_TIMES: u32 = 3;
 
-/// For how long after the last call the edge is taken to be stuck still. After that a request tries it first again.
+/// How long after its last call the edge still counts as stuck. After that a request tries it first again.
 const STUCK_FOR: Duration = Duration::from_secs(5);
 
-/// Shortest timeout of a probe while no run time is known, so that a slow model gets to show its own.
+/// Minimum timeout of a probe while no run time is known, so that a slow model can finish and be measured.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is known of the edge, for one request.
@@ -26,7 +26,7 @@ pub(crate) struct Evidence {
     pub(crate) streak: Option<Streak>,
     /// For how long the request has been held up by a working link.
     pub(crate) link_delay: Duration,
-    /// The request's time.
+    /// The request's timeout.
     pub(crate) timeout: Duration,
 }
 
@@ -47,8 +47,8 @@ impl Evidence {
         self.has_been_stuck() && self.streak.is_some_and(|streak| now < streak.tried() + STUCK_FOR)
     }
 
-    /// Returns after how long a target is asked beside the edge; `None` if the edge gets all the time. `target` is that
-    /// target's usual latency.
+    /// Returns the delay after which a target is called in parallel with the edge; `None` if the edge gets the whole
+    /// timeout. `target` is that target's usual latency.
     pub(crate) fn overdue_after(self, target: Option<Duration>) -> Option<Duration> {
         let reserve = target.unwrap_or_default().saturating_mul(2).clamp(self.timeout / 4, self.timeout / 2);
         let latest = self.timeout.saturating_sub(reserve);
@@ -76,7 +76,7 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// Of a request with a timeout of 2 s, after `count` that have waited as long.
+    /// The evidence for a request with a timeout of 2 s, after `count` timeouts of that length.
     fn evidence(expected: Option<Duration>, count: u32, at: Instant) -> Evidence {
         let streak =
             (count > 0).then_some(Streak { count, longest: ms(2_000), first: at, last: at, probed: None });

@@ -1,4 +1,4 @@
-//! The routes in force, with their counters.
+//! The current routes, with their counters.
 
 use std::{
     collections::BTreeMap,
@@ -30,10 +30,10 @@ pub(super) struct RouteTable {
 pub(crate) struct Route {
     pub(crate) model: ModelName,
     pub(crate) targets: Vec<Arc<Target>>,
-    /// The source of nearly all its responses, made once.
+    /// The source of nearly all the route's responses, allocated once.
     pub(crate) edge: Arc<Source>,
     requests: Arc<AtomicU64>,
-    /// This gateway's generations that the model's own nodes are running or have queued.
+    /// This gateway's calls that the model's own nodes are running or have queued.
     edge_calls: Arc<AtomicU64>,
     /// The limits that the model had when a node last served it.
     image_limits: Arc<ArcSwapOption<ImageLimits>>,
@@ -43,7 +43,7 @@ pub(crate) struct Route {
 /// Counts as one of a route's calls on the edge until it is dropped.
 pub(crate) struct EdgeCall {
     count: Arc<AtomicU64>,
-    /// How many others there were when it began.
+    /// The number of other calls in flight when this one began.
     pub(crate) ahead: u64,
 }
 
@@ -58,11 +58,11 @@ pub(crate) struct Target {
     pub(crate) config: TargetConfig,
     /// `UPSTREAM/MODEL`, or the local model's name.
     pub(crate) name: String,
-    /// `None` is the cluster itself.
+    /// The target's upstream; `None` for a model of this cluster.
     pub(crate) upstream: Option<Arc<Upstream>>,
     pub(super) description: Description,
     pub(super) backoff: JobBackoff,
-    /// What was wrong with its last response or job, if the upstream's own status does not show it.
+    /// The problem with the target's last response or job, if the upstream's own status does not show it.
     pub(super) last_problem: ArcSwapOption<String>,
     counts: Arc<TargetCounts>,
 }
@@ -78,7 +78,7 @@ struct TargetCounts {
 /// A route's counts since the start.
 pub struct RouteStatus {
     pub model: ModelName,
-    /// Requests for the model, whoever answered.
+    /// Requests for the model, whether the edge or a target served them.
     pub requests: u64,
     pub targets: Vec<TargetStatus>,
 }
@@ -86,19 +86,19 @@ pub struct RouteStatus {
 /// A target's counts since the start.
 pub struct TargetStatus {
     pub config: TargetConfig,
-    /// Responses that it gave, for each of [`Reason::ALL`].
+    /// The target's responses, for each of [`Reason::ALL`].
     pub answered: [(Reason, u64); 6],
     /// Attempts without a usable response.
     pub failed: u64,
     /// Predictions that were compared with the edge's, and those of them that disagreed.
     pub compared: u64,
     pub disagreed: u64,
-    /// What keeps it from answering, beside its upstream's problem.
+    /// Why the target cannot respond, apart from any problem of its upstream.
     pub problem: Option<String>,
 }
 
 impl RouteTable {
-    /// Returns the table for other settings. What is unchanged keeps its connections, circuit breakers and counts.
+    /// Returns the table for new settings. Unchanged entries keep their connections, circuit breakers and counts.
     pub(super) fn next(&self, config: &RoutingConfig, budgets: &Budgets) -> Self {
         let upstreams = config.upstreams.iter().map(|upstream| {
             let unchanged = self.upstreams.iter().find(|known| known.config() == upstream).cloned();
@@ -170,7 +170,7 @@ impl Route {
         self.targets.iter().find(|target| target.name == name)
     }
 
-    /// The targets that answer while no node serves the model.
+    /// The targets that stand in while no node serves the model.
     pub(super) fn stand_ins(&self) -> impl Iterator<Item = &Target> {
         self.targets.iter().map(Arc::as_ref).filter(|target| target.is_for(Reason::Missing))
     }
@@ -180,7 +180,7 @@ impl Route {
         ready(models, self.model.as_str())
     }
 
-    /// The limits of the model's image check. They are remembered, since targets answer when its nodes are gone.
+    /// The limits of the model's image check. They are cached, since targets stand in when its nodes are gone.
     pub(crate) fn image_limits(&self, models: &[ModelInfo]) -> Option<ImageLimits> {
         let known = self.image_limits.load().as_deref().copied();
         let Some(own) = self.own(models) else { return known };
@@ -192,7 +192,7 @@ impl Route {
     }
 
     pub(super) fn status(&self, models: &[ModelInfo], has_jobs: bool) -> RouteStatus {
-        // Also learned here, which runs without any request.
+        // Cache the limits here too, since this runs without any request.
         self.image_limits(models);
         let status = |target: &Arc<Target>| {
             let counts = &target.counts;
@@ -237,7 +237,7 @@ impl Target {
         self.config.when.contains(&reason)
     }
 
-    /// Calls `read` with what is known of the target's model.
+    /// Calls `read` with the description of the target's model, if there is one.
     pub(super) fn with_model<T>(
         &self,
         models: &[ModelInfo],
@@ -262,7 +262,7 @@ impl Target {
         Some(mismatch)
     }
 
-    pub(crate) fn count_answer(&self, reason: Reason) {
+    pub(crate) fn count_response(&self, reason: Reason) {
         self.counts.answered[reason as usize].fetch_add(1, Relaxed);
     }
 

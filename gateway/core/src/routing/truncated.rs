@@ -1,11 +1,11 @@
-//! Recognises an image file that plainly lacks its end, without decoding it. Pure.
+//! Detects an obviously truncated image file, without decoding it. Pure.
 
 use memchr::memmem;
 
-/// Most segments of a JPEG file that are walked before its pixels.
+/// Maximum number of JPEG segments that are scanned before the pixel data.
 const SEGMENTS_MAX: usize = 1024;
 
-/// Returns the format of a file that ends early. Data behind a file's end, as some cameras append, does not count.
+/// Returns the format of a truncated file. Trailing data, which some cameras append, is ignored.
 pub fn truncated_format(file: &[u8]) -> Option<&'static str> {
     match file {
         [0xff, 0xd8, ..] => is_truncated_jpeg(file).then_some("JPEG"),
@@ -30,7 +30,8 @@ fn is_truncated_jpeg(file: &[u8]) -> bool {
     false
 }
 
-/// By the size of its pixels, because writers get the length in the header wrong. `None` for a rare kind of file.
+/// Compares with the size of the pixel data, because writers get the header's file length wrong. `None` for a rare
+/// variant.
 fn is_truncated_bmp(file: &[u8]) -> Option<bool> {
     let number = |at: usize| Some(i32::from_le_bytes(*file.get(at..)?.first_chunk()?));
     let [start, header, width, height, depth, compression] =

@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// For how long a loss of lines is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
-/// Where the lines go.
+/// The destination of the access log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Sink {
@@ -89,7 +89,7 @@ impl AccessLog {
     }
 
     pub(crate) fn write(&self, mut record: RequestRecord) {
-        // It may repeat what was sent.
+        // The message may quote the request.
         record.message = None;
         if self.open.load().as_ref().is_some_and(|open| open.1.try_send(record).is_err()) {
             self.losses.add(1, "its disk or its reader is too slow".to_owned());
@@ -129,7 +129,7 @@ fn run(queue: &Receiver<RequestRecord>, sink: &Sink, losses: &Losses) {
     }
 }
 
-/// Opens the file for each batch, so that anybody may move or delete it.
+/// Opens the file for each batch, so that it can be moved or deleted at any time.
 fn append(path: &Path, text: &[u8], bytes_max: u64) -> io::Result<()> {
     let mut file = lineside_disk::open_to_append(path, lineside_disk::SECRET_MODE)?;
     let length = file.metadata()?.len();

@@ -46,9 +46,9 @@ impl Record {
         request: (String, &'static str, Instant),
         model: Option<String>,
         flight: Option<&Flight>,
-        ended: &RequestOutcome<'_>,
+        outcome: &RequestOutcome<'_>,
     ) -> Self {
-        RequestRecord::new(now_ms, request, model, flight, ended).into()
+        RequestRecord::new(now_ms, request, model, flight, outcome).into()
     }
 }
 

@@ -47,7 +47,7 @@ use crate::{
 /// The media type of [`Metrics::text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The status that is counted when a client hung up before its response. Never sent.
+/// The status that is counted when a client disconnected before its response. Never sent.
 pub const CLIENT_GONE: u16 = 499;
 
 /// The counters of one gateway, over all its shards.
@@ -135,18 +135,17 @@ impl Metrics {
         CountedSocket(self)
     }
 
-    /// Counts an answered request. `route` is one of [`LABELS`](crate::endpoints::LABELS).
+    /// Counts a completed request. `route` is one of [`LABELS`](crate::endpoints::LABELS).
     pub fn count_http(&self, route: &'static str, code: u16, took: Duration) {
         self.http.count(route, code, took);
     }
 
-    /// Counts an inference that begins, until what comes back is dropped.
+    /// Counts an inference as pending until the returned guard is dropped.
     pub fn pending(&self, model: &ModelName) -> Pending {
         self.inferences.begin(model)
     }
 
-    /// Counts an inference that has ended. `model` is `None` when the cluster has not shown that it has what was asked
-    /// for.
+    /// Counts a finished inference. `model` is `None` unless the cluster is known to have the requested model.
     pub fn inferred(&self, model: Option<&ModelName>, outcome: Outcome<'_>) {
         self.inferences.count(model, outcome);
         let attempts = u64::from(outcome.attempts());
@@ -154,8 +153,8 @@ impl Metrics {
         self.failovers.inc_by(attempts.saturating_sub(1));
     }
 
-    /// Counts the response to a request for a model, under the name that the client sent. `exists` says whether the cluster
-    /// has that model.
+    /// Counts the response to a request for a model, under the name that the client sent. `exists` returns whether the
+    /// cluster has that model.
     pub fn responded(&self, model: &str, route: &'static str, status: u16, exists: impl FnOnce() -> bool) {
         self.requests.count(model, route, status, exists);
     }
@@ -173,19 +172,20 @@ impl Metrics {
         self.requests.counts()
     }
 
-    /// Counts what a model said of a part.
+    /// Counts a model's verdict on a part.
     pub fn judged(&self, model: &ModelName, version: ModelVersion, verdict: &str) {
         self.inferences.judge(model, version, verdict);
     }
 
-    /// What each model has done so far.
+    /// Returns each model's totals since the start.
     pub fn totals(&self) -> Vec<(ModelName, Totals)> {
         self.inferences.totals()
     }
 
-    /// All of it as text, with the cluster as it is now. `web` is the time that is left of the certificate for HTTPS:
-    /// none where there is no HTTPS, and zero where there is no certificate for it yet. `now` has the metrics of other
-    /// services.
+    /// Encodes all metrics as text, with the cluster's current state.
+    ///
+    /// `web` is the time until the HTTPS certificate expires: `None` without HTTPS, and zero before the first
+    /// certificate. `now` has the metrics of other services.
     pub fn text(
         &self,
         (members, diagnostics): (MembersResult, Vec<ClusterDiagnostic>),
@@ -228,7 +228,7 @@ impl Metrics {
     }
 }
 
-/// Makes a label value of a text from a model's settings or from another member. The encoder escapes nothing.
+/// Sanitises text from a model's settings or from another member for use as a label value. The encoder escapes nothing.
 pub(crate) fn label_value(text: &str) -> String {
     /// Longest label value, in characters.
     const CHARS_MAX: usize = 64;

@@ -1,6 +1,7 @@
 //! The one place where every finished prediction is seen, whichever route it took.
 //!
-//! Raw tensors are no prediction: they have no verdict. A pipeline for images gives one also when it is called with tensors.
+//! Raw tensors have no verdict, so they are not predictions. An image pipeline gives one even when it is called with
+//! tensors.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +17,11 @@ use crate::{errors::invalid, transport::headers::part_number};
 /// The parameter of a request that holds its part number. The gateway takes it out.
 pub const PART_PARAMETER: &str = lineside_wire::PART_PARAMETER;
 
-/// What became of one part: an image, or a row or text with a verdict of its own.
+/// The result for one part: an image, or a row or text with its own verdict.
 #[derive(Clone, Copy, Debug)]
 pub struct Prediction<'a> {
     pub model: &'a ModelName,
-    /// `None` if no version answered.
+    /// The version that responded, if any.
     pub version: Option<ModelVersion>,
     pub verdict: Verdict,
     /// The anomaly score, or that of the best label or box.
@@ -31,18 +32,18 @@ pub struct Prediction<'a> {
     pub part: Option<&'a str>,
     /// The id of an HTTP request.
     pub request_id: Option<&'a str>,
-    /// From the request's arrival.
+    /// The time since the request's arrival.
     pub duration: Duration,
     pub error: Option<&'a Fault>,
-    /// What was read of this part, and the node's JSON for it.
+    /// The parsed prediction for this part, and the node's JSON for it.
     pub document: Option<(&'a PredictionView<'a>, &'a [u8])>,
-    /// The image as it came.
+    /// The image as it was received.
     pub image: Option<&'a Bytes>,
-    /// `None` for an upstream, and for a node of an earlier release.
+    /// How the node ran the model; `None` for an upstream, and for a node of an earlier release.
     pub execution: Option<&'a ExecutionInfo>,
 }
 
-/// Learns of every finished prediction of a model that exists, except for stations, which report their own results.
+/// Observes every finished prediction of an existing model, except those of stations, which report their own results.
 pub trait PredictionObserver: Send + Sync {
     /// Called before the response is sent, so it must not block.
     fn observe(&self, prediction: &Prediction<'_>);
@@ -53,7 +54,7 @@ pub trait PredictionObserver: Send + Sync {
 pub struct Observers(ArcSwap<Vec<Arc<dyn PredictionObserver>>>);
 
 impl Observers {
-    /// Adds one for the life of the gateway.
+    /// Adds an observer for the life of the gateway.
     #[expect(clippy::needless_pass_by_value, reason = "callers convert their own type as they pass it")]
     pub fn add(&self, observer: Arc<dyn PredictionObserver>) {
         self.0.rcu(|known| known.iter().chain([&observer]).cloned().collect::<Vec<_>>());

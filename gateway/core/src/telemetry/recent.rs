@@ -1,7 +1,7 @@
 //! Recent requests and errors, and optionally their images.
 //!
-//! A busy gateway answers thousands of requests a second, which nobody reads: of good ones only some are written down.
-//! Each [`RequestKind`] has its own list, and a full list drops a record of whichever cause has the most.
+//! A busy gateway serves thousands of requests a second, too many to read, so successful ones are sampled. Each
+//! [`RequestKind`] has its own list, and a full list evicts a record of its most frequent cause.
 
 mod record;
 
@@ -24,9 +24,9 @@ pub use record::{RequestClient, RequestKind, RequestOutcome, RequestRecord};
 /// A shorter request is never slow.
 pub(crate) const SLOW_MIN: Duration = Duration::from_millis(100);
 
-/// A request is slow if it takes this many times the median of its model's last [`USUAL_OF`] records.
+/// A request is slow if it takes this many times the median of its model's last [`MEDIAN_WINDOW`] records.
 const SLOW_FACTOR: u64 = 3;
-const USUAL_OF: usize = 20;
+const MEDIAN_WINDOW: usize = 20;
 
 /// The time from which a model's first request is slow.
 const FIRST_SLOW_US: u64 = 1_000_000;
@@ -34,19 +34,20 @@ const FIRST_SLOW_US: u64 = 1_000_000;
 /// Unusual requests are hashed into this many quotas, so that a flood uses up only its own.
 const QUOTAS: usize = 61;
 
-/// Requests of each list: as many as somebody reads.
+/// Maximum number of records per list: about as many as a person reads.
 const RECORDS_MAX: usize = 100;
 
-/// Good requests that are written down in a second.
+/// Successful requests that are recorded per second.
 const GOOD_PER_SECOND: u32 = 10;
 
-/// Others, per quota. A flood of errors says the same many times, and must not cost more than serving it did.
+/// Other requests that are recorded per second and quota. A flood of errors is repetitive, and must not cost more to
+/// record than to serve.
 const FAILED_PER_SECOND: u32 = 100;
 
-/// All pictures together, in bytes: a few hundred as cameras of a line send them.
-const PICTURES_BYTES_MAX: usize = 64 << 20;
+/// Maximum total size of the kept images, in bytes: a few hundred from a line's cameras.
+const IMAGES_BYTES_MAX: usize = 64 << 20;
 
-/// A picture as it came, with the response to it.
+/// An image as it was received, with its prediction.
 #[derive(Clone, Debug)]
 pub struct KeptImage {
     pub id: String,
@@ -58,7 +59,7 @@ pub struct KeptImage {
 
 /// The last requests of one gateway.
 pub struct Recent {
-    /// Requests that may still be written down before the next refill.
+    /// Successful requests that may still be recorded before the next refill.
     good: AtomicU32,
     unusual: [AtomicU32; QUOTAS],
     lists: Mutex<Lists>,
@@ -70,7 +71,7 @@ struct Lists {
     latest: u64,
     /// For each kind, the records with the hashes of their causes, the latest first.
     by_kind: [VecDeque<(u64, RequestRecord)>; 5],
-    pictures: VecDeque<KeptImage>,
+    images: VecDeque<KeptImage>,
 }
 
 impl Lists {
@@ -90,7 +91,7 @@ impl Lists {
         let alike = self.select(|other| {
             other.model == record.model && matches!(other.kind, RequestKind::Ok | RequestKind::Slow)
         });
-        let mut times: Vec<_> = alike.iter().take(USUAL_OF).map(|other| other.total_us).collect();
+        let mut times: Vec<_> = alike.iter().take(MEDIAN_WINDOW).map(|other| other.total_us).collect();
         times.sort_unstable();
         record.total_us >= times.get(times.len() / 2).map_or(FIRST_SLOW_US, |median| SLOW_FACTOR * median)
     }
@@ -123,17 +124,17 @@ impl Recent {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a request is to be written down. Costs a look at a number where enough were.
+    /// Returns whether to record a request. Once the quota is used up, this costs one atomic load.
     pub fn wants(&self, is_good: bool) -> bool {
         if is_good { take_one(&self.good) } else { self.wants_unusual(()) }
     }
 
-    /// The same for a request that is slow, retried or unsuccessful. Those with one `cause` share a quota.
+    /// Returns whether to record a slow, retried or unsuccessful request. Those with the same `cause` share a quota.
     pub(crate) fn wants_unusual(&self, cause: impl Hash) -> bool {
         take_one(&self.unusual[hash_of(cause) as usize % QUOTAS])
     }
 
-    /// Lets further ones be written down, after so many seconds.
+    /// Refills the quotas for an interval of `seconds`.
     pub fn refill(&self, seconds: u32) {
         self.good.store(GOOD_PER_SECOND.saturating_mul(seconds), Relaxed);
         self.unusual.iter().for_each(|quota| quota.store(FAILED_PER_SECOND.saturating_mul(seconds), Relaxed));
@@ -164,17 +165,17 @@ impl Recent {
         }
     }
 
-    /// Keeps a picture, and of all no more than `max`.
+    /// Stores an image, and evicts the oldest ones beyond `max`.
     pub fn keep(&self, picture: KeptImage, max: usize) {
         let mut lists = self.lists();
-        lists.pictures.push_front(picture);
+        lists.images.push_front(picture);
         let mut bytes = 0;
         let fits = |picture: &&KeptImage| {
             bytes += picture.image.len() + picture.answer.len();
-            bytes <= PICTURES_BYTES_MAX
+            bytes <= IMAGES_BYTES_MAX
         };
-        let fitting = lists.pictures.iter().take_while(fits).count();
-        lists.pictures.truncate(fitting.min(max));
+        let fitting = lists.images.iter().take_while(fits).count();
+        lists.images.truncate(fitting.min(max));
     }
 
     /// The number of the latest record.
@@ -182,10 +183,10 @@ impl Recent {
         self.lists().latest
     }
 
-    /// The good ones and the failed ones that came after the one with this number, the latest first.
+    /// Returns the successful and the failed requests with a number above `after`, the latest first.
     pub fn since(&self, after: u64) -> (Vec<RequestRecord>, Vec<RequestRecord>) {
         let lists = self.lists();
-        let is_kept = |record: &RequestRecord| lists.pictures.iter().any(|picture| picture.id == record.id);
+        let is_kept = |record: &RequestRecord| lists.images.iter().any(|picture| picture.id == record.id);
         let new = lists.select(|record| after < record.number).into_iter();
         new.map(|record| RequestRecord { kept: is_kept(record), ..record.clone() })
             .partition(|record| record.status < 400)
@@ -193,7 +194,7 @@ impl Recent {
 
     /// Finds the latest visible image with this request id. Clients choose the ids, so several can have the same.
     pub fn picture(&self, id: &str, is_visible: impl Fn(&KeptImage) -> bool) -> Option<KeptImage> {
-        self.lists().pictures.iter().find(|picture| picture.id == id && is_visible(picture)).cloned()
+        self.lists().images.iter().find(|picture| picture.id == id && is_visible(picture)).cloned()
     }
 }
 
@@ -259,7 +260,7 @@ mod tests {
         let known = recent.latest();
         assert!(recent.since(known).0.is_empty());
         recent.push(record(5, 200));
-        // A clock that goes back makes no number smaller.
+        // Numbers keep increasing when the clock goes back.
         recent.push(RequestRecord { at: 0, ..record(6, 503) });
         let (good, failed) = recent.since(known);
         assert_eq!([good[0].id.as_str(), failed[0].id.as_str()], ["5", "6"]);
@@ -288,9 +289,9 @@ mod tests {
         (0..5).for_each(|id| keep(id, 10, 3));
         recent.push(record(4, 200));
         assert!(!is_kept("1") && is_kept("2") && recent.since(0).0[0].kept);
-        keep(5, PICTURES_BYTES_MAX, 3);
+        keep(5, IMAGES_BYTES_MAX, 3);
         assert!(!is_kept("4") && is_kept("5"));
-        keep(6, PICTURES_BYTES_MAX + 1, 3);
+        keep(6, IMAGES_BYTES_MAX + 1, 3);
         assert!(!is_kept("5") && !is_kept("6"), "one that fits nowhere");
     }
 

@@ -1,15 +1,15 @@
-//! Traces: one span for each hop of a request, for a collector of OpenTelemetry.
+//! Traces: one span for each hop of a request, for an OpenTelemetry collector.
 //!
 //! ```text
 //! traceparent ─► request            from its arrival to its response
-//!                └─ call            to a node, all tries together; the node is sent its id
+//!                └─ call            to a node, all attempts together; the node is sent its id
 //!                   ├─ queue        at that node
 //!                   └─ run
 //! ```
 //!
-//! A node tells with its response how long the call waited and ran there, so it needs no collector of its own, and its clock
-//! does not matter: its time is put into the middle of the call's. Spans go into a queue that drops what it has no room
-//! for: a slow collector delays no request.
+//! A node reports a call's queue and run time in its response, so it needs no collector of its own. Its clock does not
+//! matter either, since its spans are centred within the call's. Spans are dropped when their queue is full, so a slow
+//! collector delays no request.
 
 pub mod otlp;
 
@@ -32,16 +32,16 @@ use tokio::{sync::mpsc, time::Instant};
 use super::recent::RequestRecord;
 use crate::{config::LiveConfig, errors};
 
-/// Spans that wait for the collector: a second of a busy gateway, and about a megabyte.
+/// The capacity of the span queue: one second's worth on a busy gateway, and about a megabyte.
 const QUEUE_MAX: usize = 4_096;
 
-/// Traces that the gateway begins in a second for requests that name none. Those of callers are theirs to choose.
-const OWN_PER_SECOND: u32 = 50;
+/// Traces that the gateway starts per second for requests without one. Callers do the sampling of their own traces.
+const NEW_TRACES_PER_SECOND: u32 = 50;
 
 type TraceId = [u8; 16];
 type SpanId = [u8; 8];
 
-/// Which span of which trace, as W3C Trace Context tells it.
+/// The identity of a span, as in W3C Trace Context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SpanContext {
     trace: TraceId,
@@ -50,7 +50,7 @@ struct SpanContext {
 }
 
 impl SpanContext {
-    /// Reads a `traceparent` whose form was checked; ids of zeros alone are none.
+    /// Parses a `traceparent` whose format is already validated. All-zero ids are invalid.
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split('-').skip(1);
         let trace = u128::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != 0)?;
@@ -59,7 +59,6 @@ impl SpanContext {
         Some(Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), is_sampled: flags & 1 == 1 })
     }
 
-    /// That of a span below this one.
     fn child(self) -> Self {
         Self { span: rand::random(), ..self }
     }
@@ -73,24 +72,24 @@ impl Display for SpanContext {
     }
 }
 
-/// One hop that is over.
+/// A finished span.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Span {
     context: SpanContext,
-    /// No id for the first span of a trace.
+    /// `None` for the root span of a trace.
     parent: Option<SpanId>,
     kind: Kind,
-    /// The node that it was at; `None` for the gateway.
+    /// The node on which the span ran; `None` for the gateway.
     at: Option<NodeId>,
     start: SystemTime,
     took: Duration,
-    /// The name of what went wrong, and its words. None of a wrong request: they quote it, and the collector gets no
-    /// contents.
+    /// The error's code and message. A client error has no message, since it may quote the request, whose contents the
+    /// collector must not get.
     error: Option<(String, String)>,
     attributes: Vec<(&'static str, Attribute)>,
 }
 
-/// Which hop.
+/// The hop that a span covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Request,
@@ -105,14 +104,14 @@ enum Attribute {
     Number(i64),
 }
 
-/// A request on its way through the gateway.
+/// The open span of a request.
 #[derive(Debug)]
 pub struct RequestSpan {
     context: SpanContext,
     parent: Option<SpanId>,
 }
 
-/// A call on its way to a node and back.
+/// The open span of a call to a node.
 pub(crate) struct CallSpan {
     context: SpanContext,
     parent: SpanId,
@@ -121,54 +120,54 @@ pub(crate) struct CallSpan {
     model: String,
 }
 
-/// What is traced, and the spans that wait for the collector.
+/// Samples requests, and queues their spans for the collector.
 pub struct Tracer {
     config: LiveConfig,
     clock: Clock,
     /// Spans that did not reach the collector.
     dropped: Counter,
     spans: mpsc::Sender<Span>,
-    waiting: Mutex<Option<mpsc::Receiver<Span>>>,
-    /// Traces that the gateway may still begin by itself before the next refill.
+    receiver: Mutex<Option<mpsc::Receiver<Span>>>,
+    /// Traces that the gateway may still start itself before the next refill.
     own: AtomicU32,
 }
 
 impl Tracer {
     pub(crate) fn new(config: LiveConfig, clock: Clock, dropped: Counter) -> Self {
-        let (spans, waiting) = mpsc::channel(QUEUE_MAX);
+        let (spans, receiver) = mpsc::channel(QUEUE_MAX);
         Self {
             config,
             clock,
             dropped,
             spans,
-            waiting: Mutex::new(Some(waiting)),
-            own: AtomicU32::new(OWN_PER_SECOND),
+            receiver: Mutex::new(Some(receiver)),
+            own: AtomicU32::new(NEW_TRACES_PER_SECOND),
         }
     }
 
-    /// Lets further traces begin, after so many seconds.
+    /// Refills the quota of new traces for an interval of `seconds`.
     pub fn refill(&self, seconds: u32) {
-        self.own.store(OWN_PER_SECOND.saturating_mul(seconds), Relaxed);
+        self.own.store(NEW_TRACES_PER_SECOND.saturating_mul(seconds), Relaxed);
     }
 
-    /// The spans, for the one who sends them.
+    /// Takes the receiving end of the span queue, for the exporter.
     fn take(&self) -> Option<mpsc::Receiver<Span>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn begins_own(&self) -> bool {
+    fn try_start_trace(&self) -> bool {
         self.own.load(Relaxed) > 0
             && self.own.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
-    /// Takes a request into its caller's trace, or into a new one. `traceparent` then names the request itself.
+    /// Adds a request to its caller's trace, or to a new one. `traceparent` then names the request's own span.
     fn enter(&self, traceparent: &mut Option<String>) -> Option<RequestSpan> {
         let caller = traceparent.as_deref().and_then(SpanContext::read);
         let context = match caller {
             Some(caller) if caller.is_sampled => caller.child(),
-            // Its caller traces only some requests, and this is none of them.
+            // The caller has not sampled this request.
             Some(_) => return None,
-            None if self.begins_own() => {
+            None if self.try_start_trace() => {
                 SpanContext { trace: rand::random(), span: rand::random(), is_sampled: true }
             }
             None => return None,
@@ -177,12 +176,13 @@ impl Tracer {
         Some(RequestSpan { context, parent: caller.map(|caller| caller.span) })
     }
 
-    /// Begins the span of a request, where traces are wanted. What it asks of nodes belongs to it by `traceparent`.
+    /// Begins the span of a request, if tracing is enabled. Updates `traceparent`, which makes calls to nodes its
+    /// children.
     pub fn trace_request(&self, traceparent: &mut Option<String>) -> Option<RequestSpan> {
         self.config.get().traces.is_some().then(|| self.enter(traceparent))?
     }
 
-    /// Begins the span of a call to a node, where its request is traced.
+    /// Begins the span of a call to a node, if its request is traced.
     pub(crate) fn trace_call(&self, model: &str, context: &mut CallContext) -> Option<CallSpan> {
         self.config.get().traces.as_ref()?;
         let parent = context
@@ -233,14 +233,14 @@ impl Tracer {
         });
     }
 
-    /// Ends the span of a call that a node answered, and tells what it did there.
+    /// Ends the span of a successful call, and adds the node's queue and run spans.
     pub(crate) fn traced_response(&self, span: CallSpan, report: &RunReport) {
         let node = report.node;
         let queued = Duration::from_micros(report.queue_us);
         let ran = Duration::from_micros(report.run_us);
-        let call = span.ended(Some(node), report.attempts, None);
-        // What is left went to the network, there and back.
-        let way = call.took.saturating_sub(queued + ran) / 2;
+        let call = span.finish(Some(node), report.attempts, None);
+        // The remaining time was spent on the network, half in each direction.
+        let one_way = call.took.saturating_sub(queued + ran) / 2;
         let at_node = |kind, start, took| Span {
             context: call.context.child(),
             parent: Some(call.context.span),
@@ -251,28 +251,28 @@ impl Tracer {
             error: None,
             attributes: call.attributes.iter().filter(|(name, _)| *name == MODEL).cloned().collect(),
         };
-        let queue = at_node(Kind::Queue, call.start + way, queued);
-        let mut run = at_node(Kind::Run, call.start + way + queued, ran);
+        let queue = at_node(Kind::Queue, call.start + one_way, queued);
+        let mut run = at_node(Kind::Run, call.start + one_way + queued, ran);
         run.attributes.push(("lineside.batch", Attribute::Number(report.batch.into())));
         [call, queue, run].into_iter().for_each(|span| self.send(span));
     }
 
-    /// Ends the span of a call whose text has begun.
+    /// Ends the span of a generation at its first token.
     pub(crate) fn traced_text(&self, span: CallSpan, node: NodeId, attempts: u8) {
-        self.send(span.ended(Some(node), attempts, None));
+        self.send(span.finish(Some(node), attempts, None));
     }
 
-    /// Ends the span of a call that no node answered.
+    /// Ends the span of a failed call.
     pub(crate) fn traced_failure(&self, span: CallSpan, error: &CallError, fault: &Fault) {
         let message = Some(fault.message.clone()).filter(|_| errors::status(fault.code).is_server_error());
         let failure = (fault.code.name().to_owned(), message.unwrap_or_default());
-        self.send(span.ended(error.node(), error.attempts(), Some(failure)));
+        self.send(span.finish(error.node(), error.attempts(), Some(failure)));
     }
 
     /// Ends the span of a call to an upstream. Its error may quote the request, so only the code is sent.
     pub(crate) fn traced_upstream(&self, span: CallSpan, upstream: &str, error: Option<&UpstreamError>) {
         let mut span =
-            span.ended(None, 1, error.map(|error| (error.fault.code.name().to_owned(), String::new())));
+            span.finish(None, 1, error.map(|error| (error.fault.code.name().to_owned(), String::new())));
         span.attributes.push(("lineside.upstream", Attribute::Text(upstream.to_owned())));
         self.send(span);
     }
@@ -288,7 +288,7 @@ impl Tracer {
 const MODEL: &str = "lineside.model";
 
 impl CallSpan {
-    fn ended(self, node: Option<NodeId>, attempts: u8, error: Option<(String, String)>) -> Span {
+    fn finish(self, node: Option<NodeId>, attempts: u8, error: Option<(String, String)>) -> Span {
         let mut attributes = vec![
             (MODEL, Attribute::Text(self.model)),
             ("lineside.attempts", Attribute::Number(attempts.into())),
@@ -323,8 +323,8 @@ mod tests {
     }
 
     fn spans(tracer: &Tracer) -> Vec<Span> {
-        let mut waiting = tracer.take().expect("nobody else sends them");
-        std::iter::from_fn(|| waiting.try_recv().ok()).collect()
+        let mut receiver = tracer.take().expect("nobody else sends them");
+        std::iter::from_fn(|| receiver.try_recv().ok()).collect()
     }
 
     fn record(status: u16) -> RequestRecord {
@@ -372,7 +372,7 @@ mod tests {
         let mut unsampled = Some(CALLER.replace("-01", "-00"));
         assert!(on.trace_request(&mut unsampled).is_none());
         let begun = (0..1_000).filter(|_| on.trace_request(&mut None).is_some()).count();
-        assert_eq!(begun, OWN_PER_SECOND as usize);
+        assert_eq!(begun, NEW_TRACES_PER_SECOND as usize);
         assert!(on.trace_request(&mut traceparent).is_some(), "a caller's trace is its own affair");
     }
 
@@ -384,8 +384,8 @@ mod tests {
             let message = Some("a reason".to_owned());
             tracer.traced_request(&request, &RequestRecord { message, code: Some("CODE"), ..record(status) });
         }
-        let told: Vec<_> = spans(&tracer).into_iter().filter_map(|span| span.error).collect();
-        assert_eq!(told, ["", "a reason"].map(|text| ("CODE".to_owned(), text.to_owned())));
+        let exported: Vec<_> = spans(&tracer).into_iter().filter_map(|span| span.error).collect();
+        assert_eq!(exported, ["", "a reason"].map(|text| ("CODE".to_owned(), text.to_owned())));
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl BaseUrl {
     pub fn of(headers: &HeaderMap) -> Result<Self, Fault> {
         let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         let mut prefix = String::new();
-        // Each proxy of a chain adds the part that it has removed.
+        // Each proxy of a chain adds the prefix that it has removed.
         for line in headers.get_all(PREFIX) {
             for part in String::from_utf8_lossy(line.as_bytes()).split(',') {
                 let part = part.trim().trim_end_matches('/');
@@ -115,8 +115,8 @@ impl BaseUrl {
             json.extend_from_slice(&piece);
         }
         let json = self.in_json(&json).map_or(json, String::into_bytes);
-        let room = bodies.reserve(json.len()).map_err(has_run)?;
-        response.body = Pieces::new(json, Vec::new()).holding(room).into();
+        let reservation = bodies.reserve(json.len()).map_err(has_run)?;
+        response.body = Pieces::new(json, Vec::new()).holding(reservation).into();
         Ok(self.in_location(response))
     }
 }

@@ -23,9 +23,9 @@ use crate::errors::{REQUEST_TIMEOUT, Rejection, timed_out};
 
 /// The body of a request.
 pub enum InBody {
-    /// From a connection.
+    /// A body that is read from a connection.
     Incoming(Incoming),
-    /// Of a job; empty once it is read.
+    /// The stored body of a job; empty once it is read.
     Stored(Bytes),
 }
 
@@ -57,7 +57,7 @@ impl hyper::body::Body for InBody {
     }
 }
 
-/// What all bodies together, of requests and of responses, may take in memory.
+/// The memory budget for all request and response bodies together.
 #[derive(Debug)]
 pub struct MemoryBudget {
     taken: AtomicUsize,
@@ -69,12 +69,12 @@ impl MemoryBudget {
         Arc::new(Self { taken: AtomicUsize::new(0), max })
     }
 
-    /// Room for so many bytes, until it is dropped.
+    /// Reserves `bytes` until the reservation is dropped.
     ///
     /// # Errors
-    /// There is not that much.
+    /// The budget is exhausted.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, Fault> {
-        let mut reserved = Reservation { room: Arc::clone(self), bytes: 0 };
+        let mut reserved = Reservation { budget: Arc::clone(self), bytes: 0 };
         reserved.grow(bytes)?;
         Ok(reserved)
     }
@@ -84,52 +84,52 @@ impl MemoryBudget {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Takes room for `bytes` more, or leaves everything as it was.
+    /// Takes `bytes` from the budget, all or none.
     fn take(&self, bytes: usize) -> bool {
         let add = |taken: usize| taken.checked_add(bytes).filter(|sum| *sum <= self.max);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 }
 
-/// The room of one body, given back when dropped.
+/// The memory reserved for one body, released when dropped.
 #[derive(Debug)]
 pub struct Reservation {
-    room: Arc<MemoryBudget>,
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
 impl Reservation {
-    /// Takes over the room of another body, which goes on in this one.
+    /// Merges `other` into this reservation.
     pub fn join(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// All of it on its own, so that something else begins here.
+    /// Moves the reserved bytes into a new reservation, and leaves this one empty.
     pub fn split(&mut self) -> Self {
-        Self { room: Arc::clone(&self.room), bytes: std::mem::take(&mut self.bytes) }
+        Self { budget: Arc::clone(&self.budget), bytes: std::mem::take(&mut self.bytes) }
     }
 
-    /// Room for so many bytes at least.
+    /// Grows the reservation to at least `bytes`.
     ///
     /// # Errors
-    /// There is not that much; it keeps what it has.
+    /// The budget is exhausted. The reservation is unchanged.
     pub fn cover(&mut self, bytes: usize) -> Result<(), Fault> {
         self.grow(bytes.saturating_sub(self.bytes))
     }
 
-    /// Gives back as much as is no longer held.
+    /// Releases up to `bytes` of the reservation.
     pub fn shrink(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        self.room.taken.fetch_sub(bytes, Ordering::Relaxed);
+        self.budget.taken.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Room for more of the same body.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
-    /// There is not that much; it keeps what it has.
+    /// The budget is exhausted. The reservation is unchanged.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
-        if !self.room.take(bytes) {
+        if !self.budget.take(bytes) {
             let text = "the gateway's memory budget for requests and responses is used up; try again shortly. It is \
                         fixed, and lasts longer with a lower gateway.in_flight_max or gateway.body_bytes_max";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000));
@@ -141,17 +141,17 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.taken.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.taken.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
-/// What one body may take.
+/// The size and time limits of one body.
 #[derive(Clone, Copy, Debug)]
 pub struct BodyLimits {
     pub bytes_max: usize,
     pub idle_max: Duration,
     pub deadline: Instant,
-    /// Whether the client named that deadline itself, and is told that it passed.
+    /// Whether the client set the deadline itself, so that missing it is reported as `DEADLINE_EXCEEDED`.
     pub is_named: bool,
 }
 
@@ -163,23 +163,23 @@ impl BodyLimits {
     }
 }
 
-/// Memory that is taken for an announcement alone, in bytes: an image fits, and a thousand that never come do no harm.
-const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// Maximum preallocation for a declared length, in bytes: an image fits, and a thousand bodies that never arrive do no
+/// harm.
+const PREALLOCATED_BYTES_MAX: usize = 1 << 20;
 
-/// How many times its length a buffer grows towards the announced one. Doubling would copy a 15 MB image once more, and
-/// pages that are not written take no memory.
+/// The factor by which a buffer grows towards the declared length. Doubling would copy a 15 MB image once more, and
+/// unwritten pages take no memory.
 const GROWTH_MAX: usize = 16;
 
-/// Longest body that is read although nobody wants it, in bytes: what one segment or two bring along.
-const SKIM_BYTES_MAX: u64 = 16 << 10;
+/// Maximum size of an unused body that is drained, in bytes: about what arrives in a segment or two.
+const DRAIN_BYTES_MAX: u64 = 16 << 10;
 
-/// How long its last bytes may take.
-const SKIM_FOR: Duration = Duration::from_millis(50);
+/// The timeout for draining an unused body.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Reads the small body of a request that is answered without it, so that its connection can go on. Says whether it
-/// can.
+/// Drains a small unused request body, and returns whether the connection can be reused.
 pub async fn skim(body: &mut InBody) -> bool {
-    if body.size_hint().exact().is_none_or(|left| left > SKIM_BYTES_MAX) {
+    if body.size_hint().exact().is_none_or(|left| left > DRAIN_BYTES_MAX) {
         return false;
     }
     let rest = async {
@@ -190,16 +190,16 @@ pub async fn skim(body: &mut InBody) -> bool {
         }
         true
     };
-    tokio::time::timeout(SKIM_FOR, rest).await.unwrap_or(false)
+    tokio::time::timeout(DRAIN_TIMEOUT, rest).await.unwrap_or(false)
 }
 
-/// The length before an element of a `BYTES` tensor.
+/// The length prefix of an element of a `BYTES` tensor.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// A body that was read.
+/// A buffered request body.
 #[derive(Debug)]
 pub struct Collected {
-    /// The body, and before it perhaps its length, as in a `BYTES` tensor.
+    /// The body, with a length prefix as in a `BYTES` tensor if `has_length`.
     buffer: Bytes,
     has_length: bool,
 }
@@ -238,18 +238,19 @@ impl From<Bytes> for Collected {
     }
 }
 
-/// Reads a whole body. One that came in one piece is not copied; of another, what begins at `tensors_at` lies aligned in
-/// memory, so that a model can read it where it is.
+/// Reads a whole body. One that arrives in a single piece is not copied. Otherwise the data at `tensors_at` is aligned
+/// in memory, so that a model can read it in place.
 ///
 /// # Errors
-/// Too long, too slow, no room, or broken off. The caller then answers without having read the rest.
+/// The body is too long, too slow or incomplete, or the memory budget is exhausted. The caller then responds without
+/// reading the rest.
 pub async fn collect(
     body: &mut InBody,
     limits: BodyLimits,
-    room: &Arc<MemoryBudget>,
+    budget: &Arc<MemoryBudget>,
     tensors_at: usize,
 ) -> Result<(Collected, Reservation), Rejection> {
-    collect_upload(body, limits, &mut Upload::fixed(Instant::now()), room, tensors_at).await
+    collect_upload(body, limits, &mut Upload::fixed(Instant::now()), budget, tensors_at).await
 }
 
 /// Reads a whole body like [`collect`], with the time that `upload` adds to the deadline.
@@ -260,10 +261,10 @@ pub fn collect_upload(
     body: &mut InBody,
     limits: BodyLimits,
     upload: &mut Upload,
-    room: &Arc<MemoryBudget>,
+    budget: &Arc<MemoryBudget>,
     tensors_at: usize,
 ) -> impl Future<Output = Result<(Collected, Reservation), Rejection>> {
-    collect_observed(body, limits, upload, room, tensors_at, None)
+    collect_observed(body, limits, upload, budget, tensors_at, None)
 }
 
 /// Works on the start of a body while its next piece is awaited.
@@ -276,25 +277,25 @@ pub(crate) async fn collect_observed(
     body: &mut InBody,
     limits: BodyLimits,
     upload: &mut Upload,
-    room: &Arc<MemoryBudget>,
+    budget: &Arc<MemoryBudget>,
     tensors_at: usize,
     mut observer: Option<&mut dyn BodyObserver>,
 ) -> Result<(Collected, Reservation), Rejection> {
-    let announced = body.size_hint().exact().unwrap_or(0);
-    let announced = usize::try_from(announced).unwrap_or(usize::MAX);
-    if limits.bytes_max < announced {
+    let declared = body.size_hint().exact().unwrap_or(0);
+    let declared = usize::try_from(declared).unwrap_or(usize::MAX);
+    if limits.bytes_max < declared {
         return Err(too_long(limits.bytes_max));
     }
-    // Room is taken for what has come, not for what was announced: an announcement costs its sender nothing.
-    let mut reserved = room.reserve(0)?;
+    // Reserve for received bytes only, since declaring a length costs the sender nothing.
+    let mut reserved = budget.reserve(0)?;
     let Some(first) = next(body, limits).await? else { return Ok((Bytes::new().into(), reserved)) };
-    if first.len() == announced && !first.is_empty() {
+    if first.len() == declared && !first.is_empty() {
         reserved.grow(first.len())?;
         return Ok((first.into(), reserved));
     }
     let skipped =
         (tensors_at % TENSOR_ALIGN + LENGTH_BYTES).next_multiple_of(TENSOR_ALIGN) - tensors_at % TENSOR_ALIGN;
-    let mut bytes = BytesMut::with_capacity(skipped + announced.min(AHEAD_BYTES_MAX).max(first.len()));
+    let mut bytes = BytesMut::with_capacity(skipped + declared.min(PREALLOCATED_BYTES_MAX).max(first.len()));
     bytes.resize(skipped, 0);
     let mut piece = first;
     loop {
@@ -304,7 +305,7 @@ pub(crate) async fn collect_observed(
         reserved.grow(piece.len())?;
         upload.on_bytes(piece.len(), Instant::now());
         if bytes.capacity() < bytes.len() + piece.len() {
-            let capacity = (skipped + announced).min(GROWTH_MAX * bytes.capacity());
+            let capacity = (skipped + declared).min(GROWTH_MAX * bytes.capacity());
             bytes.reserve(capacity.saturating_sub(bytes.len()));
         }
         bytes.extend_from_slice(&piece);
@@ -338,16 +339,16 @@ async fn next_beside(
     }
 }
 
-/// Bodies, and parts of them, up to this length, in bytes, are copied out of the read buffer: cheaper than a new buffer
-/// for the connection's next request.
+/// Bodies and slices of up to this many bytes are copied out of the read buffer, which is cheaper than a new buffer for
+/// the connection's next request.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
-/// The same bytes, which keep nothing large that is not theirs from being used again.
+/// Copies `bytes` if they are small, so that they do not prevent the reuse of a large read buffer.
 pub fn detached(bytes: Bytes) -> Bytes {
     if bytes.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&bytes) } else { bytes }
 }
 
-/// The next piece; trailers are passed over.
+/// Reads the next piece of a body, skipping trailers.
 pub async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>, Rejection> {
     loop {
         // A small body arrives with its head, and needs neither the clock nor a timer.
@@ -376,7 +377,7 @@ fn too_slow(limits: BodyLimits, idle: Instant) -> Rejection {
         let text = "the request timed out before its body was complete";
         return timed_out(text).into();
     }
-    // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are equal.
+    // The slow client is at fault, whichever of the gateway's own limits expires first. By default they are equal.
     let text = if limits.deadline <= idle {
         format!(
             "the request body was not received in time; send at least 64 KiB/s, or raise the timeout, which is set \
@@ -393,7 +394,7 @@ pub fn too_long(max: usize) -> Rejection {
     Fault::new(FaultCode::LimitExceeded, text).into()
 }
 
-/// The body of a response: pieces that lie where they lie, with an exact length.
+/// A response body of known length, made of buffers that are not copied.
 #[derive(Debug, Default)]
 pub struct Pieces {
     first: Bytes,
@@ -408,20 +409,20 @@ impl Pieces {
         Self { first, more: more.into_iter(), left }
     }
 
-    /// Bytes that are still to come.
+    /// The number of remaining bytes.
     pub fn left(&self) -> u64 {
         self.left
     }
 
-    /// The same, keeping its room until its last piece is written: a client may read slowly, or not at all.
-    pub fn holding(mut self, room: Reservation) -> Self {
+    /// Holds the reservation until the last piece is written, since a client may read slowly or not at all.
+    pub fn holding(mut self, reservation: Reservation) -> Self {
         let mut more: Vec<_> = self.more.collect();
         let last = more.last_mut().unwrap_or(&mut self.first);
-        *last = Bytes::from_owner(Held { bytes: std::mem::take(last), _room: room });
+        *last = Bytes::from_owner(ReservedBytes { bytes: std::mem::take(last), _reservation: reservation });
         Self { more: more.into_iter(), ..self }
     }
 
-    /// The next piece.
+    /// Takes the next non-empty piece.
     pub fn next_piece(&mut self) -> Option<Bytes> {
         let first = std::mem::take(&mut self.first);
         let piece = std::iter::once(first).chain(&mut self.more).find(|piece| !piece.is_empty())?;
@@ -430,26 +431,26 @@ impl Pieces {
     }
 }
 
-/// The last piece of a body, and the room of all.
-struct Held {
+/// The last piece of a body, with the reservation for the whole body.
+struct ReservedBytes {
     bytes: Bytes,
-    _room: Reservation,
+    _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// What ends a body early.
+/// An error that aborts a body.
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a response.
 pub enum OutBody {
-    /// All of it is there.
+    /// A complete body in memory.
     Pieces(Pieces),
-    /// It comes bit by bit: events, gRPC, what is compressed on its way.
+    /// A streamed body: events, gRPC, or compressed output.
     Stream(UnsyncBoxBody<Bytes, BodyError>),
 }
 
@@ -494,10 +495,10 @@ mod tests {
 
     #[test]
     fn room_is_given_back_and_never_overdrawn() {
-        let room = MemoryBudget::new(10);
-        let body = room.reserve(6).expect("room");
-        assert!(room.reserve(5).is_err());
-        let mut other = room.reserve(0).expect("room");
+        let budget = MemoryBudget::new(10);
+        let body = budget.reserve(6).expect("room");
+        assert!(budget.reserve(5).is_err());
+        let mut other = budget.reserve(0).expect("room");
         assert!(other.grow(5).is_err());
         assert!(other.grow(usize::MAX).is_err());
         assert!(other.grow(4).is_ok());
@@ -505,24 +506,24 @@ mod tests {
         other.shrink(1);
         let rest = other.split();
         other.shrink(9);
-        assert_eq!((room.taken.load(Ordering::Relaxed), other.bytes, rest.bytes), (9, 0, 3));
+        assert_eq!((budget.taken.load(Ordering::Relaxed), other.bytes, rest.bytes), (9, 0, 3));
         drop((body, other, rest));
-        assert_eq!(room.taken.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.taken.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn an_answer_keeps_its_room_until_its_last_piece_is_gone() {
         for more in [vec![], vec![Bytes::from_static(b"tensor")]] {
-            let room = MemoryBudget::new(10);
-            let mut reserved = room.reserve(4).expect("room");
-            reserved.join(room.reserve(3).expect("room"));
+            let budget = MemoryBudget::new(10);
+            let mut reserved = budget.reserve(4).expect("room");
+            reserved.join(budget.reserve(3).expect("room"));
             let mut body = Pieces::new("json", more).holding(reserved);
             let pieces: Vec<_> = std::iter::from_fn(|| body.next_piece()).collect();
             drop(body);
             assert_eq!(pieces[0], "json");
-            assert_eq!(room.taken.load(Ordering::Relaxed), 7);
+            assert_eq!(budget.taken.load(Ordering::Relaxed), 7);
             drop(pieces);
-            assert_eq!(room.taken.load(Ordering::Relaxed), 0);
+            assert_eq!(budget.taken.load(Ordering::Relaxed), 0);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Decompresses requests while they are read, and compresses responses while they are written.
 //!
-//! Neither takes the shard from its other connections for more than about a millisecond, and neither holds more than
-//! has room: a few bytes that unpack to a gigabyte are rejected when they pass the limit, not after.
+//! Neither blocks the shard's other connections for more than about a millisecond, and both stay within the memory
+//! budget: a few bytes that expand to a gigabyte are rejected as soon as they pass the limit.
 
 mod pack;
 mod unpack;
@@ -13,12 +13,12 @@ pub(crate) use self::unpack::collect;
 use super::headers::OptionalHeaders as _;
 use crate::errors::Rejection;
 
-/// How bytes are packed.
+/// A content encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// `gzip`, also written `x-gzip`.
     Gzip,
-    /// `deflate`: zlib's form. Some clients leave zlib's head and tail away, and are understood too.
+    /// `deflate`, in the zlib format. Raw deflate, which some clients send, is accepted too.
     Deflate,
 }
 
@@ -39,17 +39,17 @@ impl Encoding {
     }
 }
 
-/// How the body of a request is packed; `None` when it is not.
+/// Returns the encoding of a request's body; `None` if it is not compressed.
 ///
 /// # Errors
-/// 415: in a form that the gateway does not read, or several times over.
+/// 415 if the encoding is not supported, or there are several.
 pub fn of_request(headers: &HeaderMap) -> Result<Option<Encoding>, Rejection> {
     if !headers.has(&header::CONTENT_ENCODING) {
         return Ok(None);
     }
     let unknown =
         |text: String| Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
-    let mut packed = None;
+    let mut compressed = None;
     for line in headers.get_all(header::CONTENT_ENCODING) {
         let names = line.to_str().map_err(|_| unknown("Content-Encoding is not valid text".to_owned()))?;
         for name in names.split(',').map(str::trim) {
@@ -63,33 +63,33 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<Encoding>, Rejection> {
                      Content-Encoding"
                 ))
             })?;
-            if packed.replace(encoding).is_some() {
+            if compressed.replace(encoding).is_some() {
                 return Err(unknown(
                     "the body is compressed more than once: compress it once, or not at all".to_owned(),
                 ));
             }
         }
     }
-    Ok(packed)
+    Ok(compressed)
 }
 
-/// What a client takes.
+/// The encodings that a client accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Accepts {
-    /// What it likes best of what the gateway can do; `None` for a body as it is.
+    /// The client's preferred encoding among the supported ones; `None` for no compression.
     best: Option<Encoding>,
-    /// Whether it takes no body as it is.
-    only_packed: bool,
+    /// Whether the client rejects an uncompressed body.
+    rejects_identity: bool,
 }
 
 impl Accepts {
-    /// Whether a body that is packed already, with gzip, is what it likes best.
+    /// Whether the client prefers gzip, for serving a precompressed body.
     pub fn takes_gzip(self) -> bool {
         self.best == Some(Encoding::Gzip)
     }
 }
 
-/// What the client of a request takes, by its `Accept-Encoding`: a list of names, each with a weight `q`.
+/// Parses `Accept-Encoding`: a list of names, each with a weight `q`.
 pub fn accepted(headers: &HeaderMap) -> Accepts {
     if !headers.has(&header::ACCEPT_ENCODING) {
         return Accepts::default();
@@ -103,7 +103,7 @@ pub fn accepted(headers: &HeaderMap) -> Accepts {
             let mut parts = entry.split(';').map(str::trim);
             let name = parts.next().unwrap_or_default();
             let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
-            // A weight that is none takes its entry out.
+            // An invalid weight disables its entry.
             let weight = weight.map_or(1_000, |text| thousandths(text).unwrap_or(0));
             match Encoding::named(name) {
                 Some(Encoding::Gzip) => gzip = Some(weight),
@@ -118,14 +118,14 @@ pub fn accepted(headers: &HeaderMap) -> Accepts {
     let gzip = weight(gzip);
     let deflate = weight(deflate);
     let best = if gzip < deflate { Encoding::Deflate } else { Encoding::Gzip };
-    let packed = gzip.max(deflate);
-    // A client that does not name it takes a body as it is, and likes everything better that it does name.
-    let only_packed = identity.or(others) == Some(0);
-    let likes = packed > 0 && identity.unwrap_or(0) <= packed;
-    Accepts { best: likes.then_some(best), only_packed }
+    let compressed = gzip.max(deflate);
+    // If `identity` is not listed, it is acceptable, but ranks below every listed encoding.
+    let rejects_identity = identity.or(others) == Some(0);
+    let prefers_compression = compressed > 0 && identity.unwrap_or(0) <= compressed;
+    Accepts { best: prefers_compression.then_some(best), rejects_identity }
 }
 
-/// A weight from `0` to `1` with up to three places.
+/// Parses a weight from `0` to `1` with up to three decimal places, in thousandths.
 pub(crate) fn thousandths(text: &str) -> Option<u16> {
     let (whole, places) = text.split_once('.').unwrap_or((text, ""));
     let whole: u16 = match whole {
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_client_gets_what_it_likes_best() {
         use Encoding::{Deflate, Gzip};
-        for (lines, best, only_packed) in [
+        for (lines, best, rejects_identity) in [
             (&[][..], None, false),
             (&["gzip"][..], Some(Gzip), false),
             (&["gzip, deflate, br"], Some(Gzip), false),
@@ -195,7 +195,7 @@ mod tests {
             (&[",;,=,q=1"], None, false),
         ] {
             let accepts = accepted(&headers(&header::ACCEPT_ENCODING, lines));
-            assert_eq!(accepts, Accepts { best, only_packed }, "{lines:?}");
+            assert_eq!(accepts, Accepts { best, rejects_identity }, "{lines:?}");
         }
     }
 }

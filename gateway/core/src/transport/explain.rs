@@ -1,4 +1,4 @@
-//! Writes a request's flight record into its response, if the caller asks for it.
+//! Writes a request's flight record into its response, if the caller requests it.
 //!
 //! It is a header, so that every form of response can carry it, errors too.
 
@@ -10,15 +10,15 @@ use serde::Serialize;
 use super::headers::OptionalHeaders as _;
 use crate::flight::Flight;
 
-/// Asks for the record; `?explain` in the path does the same.
+/// Requests the record, like `?explain` in the query.
 const EXPLAIN: HeaderName = HeaderName::from_static("x-explain");
 /// The record, as one line of JSON.
 const FLIGHT: HeaderName = HeaderName::from_static("x-lineside-flight");
 const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
-/// The same times where browsers and other tools look for them.
+/// The record's times, in the standard header for browsers and other tools.
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
-/// What is told of a whole request.
+/// The JSON in the [`FLIGHT`] header.
 #[derive(Serialize)]
 struct Record<'a> {
     request_id: &'a str,
@@ -26,12 +26,12 @@ struct Record<'a> {
     upload_us: u128,
     #[serde(skip_serializing_if = "Option::is_none")]
     flight: Option<&'a Flight>,
-    /// The limits as the header `RateLimit` tells them, where there are any.
+    /// The value of the `RateLimit` header, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     limits: Option<&'a str>,
 }
 
-/// Whether a request asks for its record: `X-Explain` with anything but 0 or false, or `explain` in the query.
+/// Whether the record is requested: by `X-Explain` with anything but 0 or false, or by `explain` in the query.
 pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
     let off = |value: &str| matches!(value, "0" | "false");
     let by_header = headers.first(&EXPLAIN).is_some_and(|value| !off(value.to_str().unwrap_or_default()));
@@ -44,7 +44,7 @@ pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
         })
 }
 
-/// Writes the record into the head of a response, which is complete but for it.
+/// Writes the record into the headers of a response, which must otherwise be complete.
 pub fn write(headers: &mut HeaderMap, request_id: &str, flight: Option<&Flight>, total: Duration) {
     write_with_upload(headers, request_id, flight, Duration::ZERO, total);
 }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_record_is_asked_for_by_header_or_query() {
-        let asked = |header: Option<&str>, uri: &str| {
+        let is_requested = |header: Option<&str>, uri: &str| {
             let headers = header.map(|value| (EXPLAIN, HeaderValue::from_str(value).expect("a legal value")));
             is_asked(&HeaderMap::from_iter(headers), &uri.parse().expect("a URI"))
         };
@@ -98,12 +98,12 @@ mod tests {
             (None, "/v2?a=b&explain=1"),
             (Some("0"), "/v2?explain"),
         ] {
-            assert!(asked(header, uri), "{header:?} {uri}");
+            assert!(is_requested(header, uri), "{header:?} {uri}");
         }
         for (header, uri) in
             [(None, "/v2"), (Some("0"), "/v2"), (None, "/v2?explain=false"), (None, "/v2?explained")]
         {
-            assert!(!asked(header, uri), "{header:?} {uri}");
+            assert!(!is_requested(header, uri), "{header:?} {uri}");
         }
     }
 

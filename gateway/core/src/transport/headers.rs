@@ -7,38 +7,39 @@ use lineside_wire::{Fault, PART_BYTES_MAX, PART_HEADER};
 
 use crate::errors::{Rejection, invalid};
 
-/// Names one request, in the response, the log and an error's body.
+/// Identifies one request, in the response, the log and an error's body.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// Milliseconds that the client gives the request.
+/// The client's timeout, in milliseconds.
 const TIMEOUT: HeaderName = HeaderName::from_static("x-request-timeout-ms");
-/// Whose requests these are, for the limits.
+/// The API key, which also identifies the client for the rate limits.
 pub const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 /// Bytes of JSON before the binary tensors.
 pub const JSON_LENGTH: HeaderName = HeaderName::from_static("inference-header-content-length");
-/// The trace that a request belongs to, as W3C Trace Context has it.
+/// The trace that a request belongs to, as in W3C Trace Context.
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// The key whose requests go to one node while that has room.
+/// The affinity key, whose requests go to one node while that has capacity.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-lineside-affinity");
 
 /// The part number for a request's inspection record.
 pub const PART: HeaderName = HeaderName::from_static(PART_HEADER);
 
-/// Longest key of an affinity, in bytes: the name of a part, a machine or a session. It goes with every attempt to the node.
+/// Maximum length of an affinity key, in bytes: the name of a part, a machine or a session. It is sent to the node with
+/// every attempt.
 pub const AFFINITY_BYTES_MAX: usize = 128;
 
-/// Longest id that a client may give its request: longer than any in use, shorter than a line of a log.
+/// Maximum length of a client's request id: longer than any in use, and shorter than a log line.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 /// Look-ups for headers that most requests do not have.
 ///
-/// A request is asked for some twenty of them and has a handful of others. Comparing a name with those costs a fraction
-/// of hashing it.
+/// Each request is checked for about twenty of them, and has only a handful of headers. Comparing a name with those
+/// costs a fraction of hashing it.
 pub trait OptionalHeaders {
     /// Whether there is a header of this name.
     fn has(&self, name: &HeaderName) -> bool;
 
-    /// Its first value.
+    /// Returns the first value of the header with this name.
     fn first(&self, name: &HeaderName) -> Option<&HeaderValue>;
 }
 
@@ -54,7 +55,7 @@ impl OptionalHeaders for HeaderMap {
     }
 }
 
-/// The client's id for its request, or a new one where it gave none that is safe to write into a log.
+/// Returns the client's request id, or a new one if it is missing or unsafe to log.
 pub fn request_id(headers: &HeaderMap) -> HeaderValue {
     let safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@".contains(byte);
     headers
@@ -82,10 +83,10 @@ pub fn digits(bytes: &[u8; 16]) -> HeaderValue {
     HeaderValue::from_bytes(text.as_flattened()).expect("hexadecimal digits are legal")
 }
 
-/// How long the client gives its request.
+/// Returns the client's timeout.
 ///
 /// # Errors
-/// The header is there but no whole number of milliseconds within the limits.
+/// The header is not a whole number of milliseconds within the limits.
 pub fn timeout(headers: &HeaderMap, max: Duration) -> Result<Option<Duration>, Rejection> {
     let Some(value) = headers.first(&TIMEOUT) else { return Ok(None) };
     let digits = value.to_str().unwrap_or_default().trim();
@@ -103,7 +104,7 @@ pub fn timeout(headers: &HeaderMap, max: Duration) -> Result<Option<Duration>, R
 /// Bytes of JSON at the start of a body; `None` when all of it is JSON.
 ///
 /// # Errors
-/// The header is no whole number, or says more than there is.
+/// The header is not a whole number, or exceeds the body's length.
 pub fn json_length(headers: &HeaderMap, body_length: usize) -> Result<Option<usize>, Rejection> {
     let Some(value) = headers.first(&JSON_LENGTH) else { return Ok(None) };
     let digits = value.to_str().unwrap_or_default().trim();
@@ -119,16 +120,16 @@ pub fn json_length(headers: &HeaderMap, body_length: usize) -> Result<Option<usi
     }
 }
 
-/// Where binary tensors begin in the body, as far as its head says; nothing is checked yet.
+/// Returns the offset of the binary tensors in the body according to the headers, without validating it.
 pub(crate) fn tensors_at(headers: &HeaderMap) -> usize {
     let length = headers.first(&JSON_LENGTH).and_then(|value| value.to_str().ok());
     length.and_then(|digits| digits.trim().parse().ok()).unwrap_or(0)
 }
 
-/// The key that draws a request to one node; none when it is empty.
+/// Returns the affinity key; `None` if it is absent or empty.
 ///
 /// # Errors
-/// The header is there but too long, or no text.
+/// The header is too long, or not visible ASCII.
 pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     let Some(value) = headers.first(&AFFINITY) else { return Ok(None) };
     let text = value.to_str().ok().map(str::trim).filter(|text| text.len() <= AFFINITY_BYTES_MAX);
@@ -143,7 +144,7 @@ pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
 /// The part number that the client names.
 ///
 /// # Errors
-/// The header is there but empty, too long, or no text.
+/// The header is empty, too long, or not valid text.
 pub fn part(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     let Some(value) = headers.first(&PART) else { return Ok(None) };
     part_number(str::from_utf8(value.as_bytes()).unwrap_or_default()).map(Some).map_err(|_| {
@@ -151,19 +152,19 @@ pub fn part(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     })
 }
 
-/// The client's trace, when it is one.
+/// Returns the client's `traceparent`, if it is valid.
 pub fn traceparent(headers: &HeaderMap) -> Option<String> {
     valid_traceparent(headers.first(&TRACEPARENT)?.to_str().ok()?)
 }
 
-/// Puts another trace in place of the client's.
+/// Replaces the client's `traceparent`.
 pub fn set_traceparent(headers: &mut HeaderMap, traceparent: Option<String>) {
     if let Some(value) = traceparent.and_then(|text| HeaderValue::try_from(text).ok()) {
         headers.insert(TRACEPARENT, value);
     }
 }
 
-/// A text as a trace, when it is one: `version-trace-parent-flags` in hexadecimal digits.
+/// Validates and normalises a `traceparent`: `version-trace-parent-flags` in hexadecimal digits.
 pub fn valid_traceparent(text: &str) -> Option<String> {
     let lengths = [2, 32, 16, 2];
     let mut parts = text.split('-');

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use lineside_wire::{Limits, PayloadBuilder};
 use memmap2::MmapMut;
 
-/// As long as the largest payload. Nothing touches it, so it takes address space and no memory.
+/// The mapping behind all placeholders, as long as the largest payload. It is never accessed, so it takes address space
+/// but no memory.
 static BODY: LazyLock<Bytes> = LazyLock::new(|| {
     // An allocator might write the zeros. Without the mapping, every request is buffered.
     MmapMut::map_anon(Limits::default().payload_bytes_max as usize).map(Bytes::from_owner).unwrap_or_default()

@@ -7,18 +7,18 @@ use http::{HeaderMap, HeaderName, header};
 use super::headers::OptionalHeaders as _;
 use crate::config::network::Network;
 
-/// Where proxies write for whom they ask, the nearest to us last.
+/// The header in which proxies list the addresses that they forward for, the nearest last.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Addresses in `X-Forwarded-For` that are looked at, from the last on: no plant has so many proxies in a row, and
-/// what a client writes itself stands before them.
+/// Maximum number of `X-Forwarded-For` entries that are read, from the end. No plant chains this many proxies, and a
+/// client's own entries precede theirs.
 const HOPS_MAX: usize = 16;
 
-/// The address of the client: the peer itself unless it is a trusted proxy, else the last address in
-/// `X-Forwarded-For` that is no trusted proxy.
+/// Returns the client's address: the peer itself unless it is a trusted proxy, else the last address in
+/// `X-Forwarded-For` that is not a trusted proxy.
 ///
-/// What cannot be read there ends the search: nothing before it was written by anybody who is trusted, and the proxy
-/// that passed it on is then the client.
+/// A malformed entry ends the search, since nothing before it can be trusted. The proxy that forwarded it then counts
+/// as the client.
 pub fn client(peer: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr {
     let is_trusted = |address| trusted.iter().any(|network| network.contains(address));
     let mut known = peer;
@@ -37,7 +37,7 @@ pub fn client(peer: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr 
     known
 }
 
-/// One address, with or without a port.
+/// Parses one address, with or without a port.
 fn hop(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
     let with_port = || text.parse::<std::net::SocketAddr>().ok().map(|address| address.ip());
@@ -46,7 +46,8 @@ fn hop(entry: &[u8]) -> Option<IpAddr> {
     address.map(|address| address.to_canonical())
 }
 
-/// Whether a request comes from a program on the machine whose address is `own`. A proxy there speaks for others.
+/// Whether a request comes from a program on the machine whose address is `own`. Requests through a local proxy do not
+/// count.
 pub(crate) fn is_from_here(own: IpAddr, from: IpAddr, headers: &HeaderMap) -> bool {
     let from = from.to_canonical();
     (from.is_loopback() || from == own) && !headers.has(&FORWARDED_FOR) && !headers.has(&header::FORWARDED)
@@ -109,7 +110,7 @@ mod tests {
         assert_eq!(seen("::ffff:10.0.0.1", &["203.0.113.9"], trusted), "203.0.113.9");
         assert_eq!(seen("10.0.0.1", &[], trusted), "10.0.0.1");
         assert_eq!(seen("10.0.0.1", &["203.0.113.9"], &[]), "10.0.0.1");
-        // What the client itself wrote stands before what the proxies wrote.
+        // The client's own entries precede those of the proxies.
         assert_eq!(seen("10.0.0.1", &["1.1.1.1, 203.0.113.9, 10.0.0.2"], trusted), "203.0.113.9");
         assert_eq!(seen("10.0.0.1", &["1.1.1.1", "203.0.113.9", "10.0.0.2"], trusted), "203.0.113.9");
         assert_eq!(seen("10.0.0.1", &["[2001:db8::1]:4711"], trusted), "2001:db8::1");

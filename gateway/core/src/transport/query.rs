@@ -10,12 +10,12 @@ pub fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, s
     pairs.map(|(name, value)| (form_decoded(name), form_decoded(value)))
 }
 
-/// A name or value of a query, in which `+` is a space.
+/// Decodes a name or value of a query, in which `+` is a space.
 pub fn form_decoded(text: &str) -> Cow<'_, str> {
     if text.contains('+') { decoded(&text.replace('+', " ")).into_owned().into() } else { decoded(text) }
 }
 
-/// A path segment without its percent signs. What does not decode stays as it is: it names no model.
+/// Percent-decodes a path segment. An invalid one is returned unchanged, and matches no model.
 pub(crate) fn decoded(segment: &str) -> Cow<'_, str> {
     if !segment.as_bytes().contains(&b'%') {
         return Cow::Borrowed(segment);

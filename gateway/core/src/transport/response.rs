@@ -25,10 +25,10 @@ const JSON: &str = "application/json";
 /// Largest header map of a request that its response reuses, in entries. An idle connection keeps that map: 2.5 KB.
 const REUSED_HEADERS_MAX: usize = 24;
 
-/// Nodes whose header a thread keeps prepared: more than serve one line.
+/// The number of node headers that a thread caches: more than the nodes of one line.
 const PREPARED_NODES: usize = 32;
 
-/// Tells proxies to pass events on as they come.
+/// Disables buffering in proxies, so that events are forwarded immediately.
 const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
@@ -37,22 +37,24 @@ pub fn event(json: &[u8]) -> Vec<u8> {
     [b"data: ", json, b"\n\n"].concat()
 }
 
-/// What comes back for a request.
+/// A handler's response.
 pub struct HttpResponse {
     pub status: StatusCode,
-    /// Empty for a response without a body.
+    /// The media type; empty for a response without a body.
     pub content_type: &'static str,
     pub body: OutBody,
     /// Further headers.
     pub headers: Vec<(HeaderName, HeaderValue)>,
     pub node: Option<NodeId>,
     pub attempts: Option<u8>,
-    /// Told to whoever asks for it.
+    /// The flight record, which is sent if the client requests it.
     pub flight: Option<Flight>,
     /// Bytes of JSON before binary tensors.
     pub json_length: Option<usize>,
-    /// Whether it may be packed for a client that asks for it. Infer answers, and what other
-    /// clients than Triton's ask for: those ask for it with every request, and unpack nothing else.
+    /// Whether the body may be compressed for a client that accepts it.
+    ///
+    /// Set for inference responses, and for endpoints that Triton's clients do not use: those clients accept
+    /// compression in every request, but decompress nothing else.
     pub compress: bool,
 }
 
@@ -82,13 +84,13 @@ impl HttpResponse {
         }
     }
 
-    /// One that comes event by event.
+    /// Creates a stream of server-sent events.
     pub fn events(events: impl Stream<Item = Vec<u8>> + Send + 'static) -> Self {
         let frames = events.map(|event| Ok::<_, BodyError>(Frame::data(event.into())));
         Self::event_stream(OutBody::Stream(StreamBody::new(frames).boxed_unsync()))
     }
 
-    /// One that comes line by line, each a document of JSON.
+    /// Creates a stream of newline-delimited JSON documents.
     pub fn lines(lines: impl Stream<Item = Vec<u8>> + Send + 'static) -> Self {
         let frames = lines.map(|mut line| {
             line.push(b'\n');
@@ -98,29 +100,28 @@ impl HttpResponse {
         Self { headers: vec![UNBUFFERED], ..Self::new(StatusCode::OK, "application/x-ndjson", body) }
     }
 
-    /// The same with events that are there already.
+    /// Creates a response from a body of already encoded server-sent events.
     pub fn event_stream(body: impl Into<OutBody>) -> Self {
-        let fresh = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        let answer = Self::new(StatusCode::OK, "text/event-stream; charset=utf-8", body);
-        Self { headers: vec![fresh, UNBUFFERED], ..answer }
+        let no_store = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        let http_response = Self::new(StatusCode::OK, "text/event-stream; charset=utf-8", body);
+        Self { headers: vec![no_store, UNBUFFERED], ..http_response }
     }
 
-    /// The same, keeping this room until the last piece of its body is written. A body that comes bit by bit has rooms of
-    /// its own.
-    pub fn holding(self, room: Reservation) -> Self {
+    /// Holds the reservation until the last piece of the body is written. A streamed body has its own reservations.
+    pub fn holding(self, reservation: Reservation) -> Self {
         let body = match self.body {
-            OutBody::Pieces(pieces) => pieces.holding(room).into(),
+            OutBody::Pieces(pieces) => pieces.holding(reservation).into(),
             stream @ OutBody::Stream(_) => stream,
         };
         Self { body, ..self }
     }
 
-    /// The same, with headers that name who did the work.
+    /// Attaches the flight record, whose node and attempts become headers.
     pub fn by(self, flight: Flight) -> Self {
         Self { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..self }
     }
 
-    /// The same, with a header that names what a node left out of the prompt, if anything.
+    /// Adds a header that names what a node dropped from the prompt, if anything.
     pub fn dropped(mut self, Dropped { tools, messages }: Dropped) -> Self {
         let value = match (tools, messages) {
             (false, 0) => return self,
@@ -132,7 +133,8 @@ impl HttpResponse {
         self
     }
 
-    /// Returns the response, in the memory of the request's `headers`. hyper reads the next request into the same again.
+    /// Builds the response, reusing the allocation of the request's `headers`. hyper reuses it again for the next
+    /// request.
     pub fn into_response(self, mut headers: HeaderMap) -> Response<OutBody> {
         if headers.capacity() > REUSED_HEADERS_MAX {
             headers = HeaderMap::new();
@@ -152,7 +154,7 @@ impl HttpResponse {
             headers.insert(NODE, node_header(node));
         }
         match self.attempts {
-            // Nearly always.
+            // The common case.
             Some(1) => drop(headers.insert(ATTEMPTS, const { HeaderValue::from_static("1") })),
             Some(attempts) => drop(headers.insert(ATTEMPTS, u64::from(attempts).into())),
             None => {}
@@ -182,14 +184,14 @@ fn node_header(node: NodeId) -> HeaderValue {
 }
 
 impl Rejection {
-    /// The response that says why there is none.
+    /// Builds the error response.
     pub fn into_response(self, request_id: &str) -> Response<OutBody> {
         let body = self.body(request_id);
         self.with_body(body)
     }
 
-    /// The same under this id, as the last one of its connection: the request's body was not read, so nobody knows where
-    /// the next request begins.
+    /// Builds an error response that closes its connection: the request's body was not read, so the start of the next
+    /// request is unknown.
     pub fn into_last_response(self, id: HeaderValue) -> Response<OutBody> {
         let mut response = self.into_response(id.to_str().unwrap_or_default());
         let headers = response.headers_mut();
@@ -198,11 +200,11 @@ impl Rejection {
         response
     }
 
-    /// The same with this JSON as its body.
+    /// Builds the error response with this JSON as its body.
     pub fn with_body(self, body: Vec<u8>) -> Response<OutBody> {
-        let mut answer = HttpResponse::text(self.status, JSON, body);
-        (answer.node, answer.attempts) = (self.node, self.attempts);
-        let mut response = answer.into_response(HeaderMap::new());
+        let mut http_response = HttpResponse::text(self.status, JSON, body);
+        (http_response.node, http_response.attempts) = (self.node, self.attempts);
+        let mut response = http_response.into_response(HeaderMap::new());
         let headers = response.headers_mut();
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, seconds.into());

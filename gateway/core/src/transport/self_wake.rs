@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// So many pieces, each of which wakes the task when it is taken.
+    /// A body with this many pieces, each of which wakes the task when it is taken.
     struct Channel(usize);
 
     impl Body for Channel {

@@ -1,8 +1,8 @@
-//! Triton's system shared memory: a client on this machine leaves tensors in a region of memory that it names, and finds
-//! outputs there. Only names travel.
+//! Triton's system shared memory: a client on this machine passes inputs and receives outputs in named memory regions.
+//! Only the names are sent.
 //!
-//! Regions are files below `/dev/shm`. They are read and written like files and never mapped: one that its owner cuts short
-//! is an error for that request, and not the end of this process.
+//! Regions are files in `/dev/shm`. They are accessed with file I/O and never mapped, so a region that its owner
+//! truncates fails one request instead of crashing the process.
 
 use std::{
     collections::BTreeMap,
@@ -27,10 +27,10 @@ use crate::{
     errors::{excerpt, invalid},
 };
 
-/// Where the system keeps what `shm_open` makes.
+/// The directory of the objects that `shm_open` creates.
 const DIRECTORY: &str = "/dev/shm";
 
-/// Most regions at one time: each holds a file open.
+/// Maximum number of regions, each of which holds a file open.
 const REGIONS_MAX: usize = 256;
 
 /// Longest name of a region, in bytes.
@@ -56,37 +56,37 @@ struct Region {
     file: File,
 }
 
-/// What a client registers.
+/// A request to register a shared memory region.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[schemars(rename = "SharedMemory", extend("examples" = [{"key": "/lineside-example", "byte_size": 8}]))]
 pub struct Registration {
-    /// The name that it was given to `shm_open`.
+    /// The name that was passed to `shm_open`.
     pub key: String,
-    /// Where the region begins in it, in bytes.
+    /// The region's offset in the shared memory object, in bytes.
     #[serde(default)]
     pub offset: u64,
-    /// How long the region is, in bytes.
+    /// The region's size, in bytes.
     pub byte_size: u64,
 }
 
-/// A region that is registered.
+/// A registered shared memory region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "SharedMemoryRegion")]
 pub struct RegionStatus {
-    /// Its name in requests.
+    /// The region's name in requests.
     pub name: String,
-    /// The name that was given to `shm_open`.
+    /// The name that was passed to `shm_open`.
     pub key: String,
-    /// Where it begins there, in bytes.
+    /// The region's offset in the shared memory object, in bytes.
     pub offset: u64,
-    /// How long it is, in bytes.
+    /// The region's size, in bytes.
     pub byte_size: u64,
 }
 
-/// The regions, for who may use them; else why not.
+/// The regions, or the reason why the caller may not use them.
 pub type Access = Result<Arc<Regions>, &'static str>;
 
-/// Where a tensor lies in a region, as a request says it.
+/// The location of a tensor in a region, as given in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub region: String,
@@ -94,20 +94,21 @@ pub struct Place {
     pub byte_size: u64,
 }
 
-/// Where an output goes.
+/// The validated location for an output.
 #[derive(Clone, Debug)]
 pub struct Destination {
     region: Arc<Region>,
     pub place: Place,
 }
 
-/// The regions, or the fault that says why there are none.
+/// Returns the regions, or the fault that explains why they are unavailable.
 pub fn served(access: &Access) -> Result<&Arc<Regions>, Fault> {
     access.as_ref().map_err(|why| Fault::new(FaultCode::MethodNotFound, *why))
 }
 
 impl Regions {
-    /// The shared memory that a request from this address may use: only programs on this machine can mean the same memory.
+    /// Returns the shared memory that a request from this address may use. Only programs on this machine share the
+    /// gateway's memory.
     pub(crate) fn access(
         self: &Arc<Self>,
         config: &GatewayConfig,
@@ -123,10 +124,10 @@ impl Regions {
         }
     }
 
-    /// Makes a region of memory that a client has.
+    /// Registers a region of a client's shared memory.
     ///
     /// # Errors
-    /// The name is taken, or there is no such memory.
+    /// The name is taken, or the memory does not exist.
     pub fn register(&self, name: &str, registration: &Registration) -> Result<(), Fault> {
         self.register_in(Path::new(DIRECTORY), name, registration)
     }
@@ -159,7 +160,7 @@ impl Regions {
         Ok(())
     }
 
-    /// Forgets a region, or all. What is not there is forgotten already.
+    /// Unregisters one region, or all. An unknown name is ignored.
     pub fn unregister(&self, name: Option<&str>) {
         match name {
             Some(name) => drop(self.lock().remove(name)),
@@ -167,26 +168,26 @@ impl Regions {
         }
     }
 
-    /// One region, or all.
+    /// Returns the status of one region, or of all.
     ///
     /// # Errors
-    /// There is none of this name.
+    /// No region has this name.
     pub fn status(&self, name: Option<&str>) -> Result<Vec<RegionStatus>, Fault> {
         let regions = self.lock();
-        let told = |(name, region): (&String, &Arc<Region>)| {
+        let status_of = |(name, region): (&String, &Arc<Region>)| {
             let Region { key, offset, byte_size, .. } = &**region;
             RegionStatus { name: name.clone(), key: key.clone(), offset: *offset, byte_size: *byte_size }
         };
         match name {
-            None => Ok(regions.iter().map(told).collect()),
-            Some(name) => Ok(vec![told(regions.get_key_value(name).ok_or_else(|| unknown(name))?)]),
+            None => Ok(regions.iter().map(status_of).collect()),
+            Some(name) => Ok(vec![status_of(regions.get_key_value(name).ok_or_else(|| unknown(name))?)]),
         }
     }
 
-    /// A tensor that lies in a region.
+    /// Reads a tensor from a region.
     ///
     /// # Errors
-    /// There is no such region, it is shorter, or its memory is gone.
+    /// The region is unknown or too short, or its memory is no longer available.
     pub fn read(&self, place: &Place) -> Result<Bytes, Fault> {
         let region = self.region(place)?;
         let max = u64::from(Limits::default().payload_bytes_max);
@@ -199,16 +200,16 @@ impl Regions {
         let mut at = region.offset + place.offset;
         while tensor.missing() > 0 {
             let piece = &mut piece[..PIECE_BYTES.min(tensor.missing())];
-            region.file.read_exact_at(piece, at).map_err(|error| gone(place, &error))?;
+            region.file.read_exact_at(piece, at).map_err(|error| unavailable(place, &error))?;
             at += tensor.fill(piece) as u64;
         }
         Ok(tensor.freeze())
     }
 
-    /// Where an output is to go.
+    /// Validates the location for an output.
     ///
     /// # Errors
-    /// There is no such region, or it is shorter.
+    /// The region is unknown or too short.
     pub fn destination(&self, place: Place) -> Result<Destination, Fault> {
         Ok(Destination { region: self.region(&place)?, place })
     }
@@ -231,10 +232,10 @@ impl Regions {
 }
 
 impl Destination {
-    /// Puts an output there.
+    /// Writes an output to the region.
     ///
     /// # Errors
-    /// It is longer than its place, or the memory is gone. The model has run.
+    /// The output does not fit, or the memory is no longer available. The fault reports that the model has run.
     pub fn write(&self, output: &str, bytes: &[u8]) -> Result<(), Fault> {
         let Self { region, place } = self;
         let written = if place.byte_size < bytes.len() as u64 {
@@ -245,13 +246,13 @@ impl Destination {
             )))
         } else {
             let at = region.offset + place.offset;
-            region.file.write_all_at(bytes, at).map_err(|error| gone(place, &error))
+            region.file.write_all_at(bytes, at).map_err(|error| unavailable(place, &error))
         };
         written.map_err(|fault| Fault { executed: Executed::Yes, ..fault })
     }
 }
 
-/// Opens what `shm_open` would open with this name: a file of that directory, and nothing that a link leads to.
+/// Opens the file that `shm_open` would open for `key`: directly in `directory`, and without following symbolic links.
 fn open(directory: &Path, key: &str) -> io::Result<File> {
     let name = key.strip_prefix('/').unwrap_or(key);
     if name.is_empty() || name.contains(['/', '\0']) || [".", ".."].contains(&name) {
@@ -273,7 +274,7 @@ fn unknown(name: &str) -> Fault {
     ))
 }
 
-fn gone(place: &Place, error: &io::Error) -> Fault {
+fn unavailable(place: &Place, error: &io::Error) -> Fault {
     invalid(format!("the memory of the region {:?} is no longer available: {error}", excerpt(&place.region)))
 }
 
@@ -299,13 +300,13 @@ mod tests {
         let regions = Regions::default();
         regions.register_in(directory.path(), "r", &registration("/part", 100, 100)).expect("registered");
         assert_eq!(regions.read(&place("r", 5, 3)).expect("read")[..], [105, 106, 107]);
-        let there = regions.destination(place("r", 99, 1)).expect("a place");
-        there.write("y", &[7]).expect("written");
+        let destination = regions.destination(place("r", 99, 1)).expect("a place");
+        destination.write("y", &[7]).expect("written");
         assert_eq!(fs::read(&memory).expect("read")[198..], [198, 7]);
-        let fault = there.write("y", &[7, 7]).expect_err("too long");
+        let fault = destination.write("y", &[7, 7]).expect_err("too long");
         assert_eq!(fault.executed, Executed::Yes);
         assert_eq!(regions.status(None).expect("all").len(), 1);
-        // Its owner cuts it short.
+        // The owner truncates the memory.
         fs::write(&memory, [0; 10]).expect("written");
         assert!(regions.read(&place("r", 0, 1)).expect_err("gone").message.contains("no longer available"));
         regions.unregister(Some("r"));

@@ -1,7 +1,7 @@
-//! HTTPS: the certificate that clients see, and the certificates that they may show.
+//! HTTPS: the server certificate, and optional client certificates.
 //!
-//! A client's certificate is judged in the handshake, and again whenever the cluster's trust has changed or time has
-//! passed: a connection can outlive what it was let in for.
+//! A client certificate is verified in the handshake, and again as the trust list changes or time passes, since a
+//! connection can outlive its certificate.
 
 use std::{
     io,
@@ -28,24 +28,25 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-/// How long a handshake may take: three round trips with the slowest board on the line take a tenth of it.
+/// The handshake timeout. Three round trips with the slowest board on the line take a tenth of it.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// HTTP/2, as ALPN names it.
+/// The ALPN id of HTTP/2.
 pub const H2: &[u8] = b"h2";
 
-/// What HTTPS is served with. Can be replaced while connections are served; those that stand keep what they have.
+/// The TLS configuration for HTTPS. It can be replaced while serving, and open connections keep their server
+/// certificate.
 #[derive(Debug)]
 pub struct WebTls {
     config: ArcSwap<ServerConfig>,
-    /// By whom client certificates are judged.
-    clients: ArcSwapOption<Clients>,
-    /// When the certificate ends, in seconds since 1970; 0 while there is none.
-    ends: AtomicU64,
+    /// Verifies client certificates.
+    clients: ArcSwapOption<ClientTrust>,
+    /// When the certificate expires, in seconds since 1970; 0 while there is none.
+    expiry: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Clients {
+struct ClientTrust {
     trust: Trust,
     clock: Clock,
 }
@@ -53,88 +54,88 @@ struct Clients {
 /// Why a certificate cannot be used for HTTPS.
 #[derive(Debug, thiserror::Error)]
 pub enum WebTlsError {
-    /// A file cannot be read, or is no certificate or key.
+    /// A file is unreadable, or is not a certificate or key.
     #[error("{path}: {reason}")]
     File {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// What is wrong, and what to do.
+        /// The problem and its remedy.
         reason: String,
     },
-    /// Certificate and key do not belong together, or rustls rejects them.
+    /// The certificate and the key do not match, or rustls rejects them.
     #[error("the HTTPS certificate cannot be used: {0}")]
     Unusable(String),
 }
 
 impl WebTls {
-    /// HTTPS with this chain, leaf first. `clients` are trusted to sign client certificates, which stay optional; with
-    /// `None` none is asked for.
+    /// Creates the configuration for this chain, leaf first. `clients` verifies client certificates, which stay
+    /// optional. With `None`, none is requested.
     ///
     /// # Errors
-    /// Chain and key do not fit.
+    /// The chain and the key do not match.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         clients: Option<(&Trust, &Clock)>,
     ) -> Result<Self, WebTlsError> {
-        let ends = ends(&chain).into();
+        let expiry = expiry(&chain).into();
         let config = server_config(chain, key, clients)?;
         Ok(Self {
             config: ArcSwap::from_pointee(config),
-            clients: ArcSwapOption::new(clients.map(Clients::of)),
-            ends,
+            clients: ArcSwapOption::new(clients.map(ClientTrust::of)),
+            expiry,
         })
     }
 
-    /// HTTPS whose certificate is still to come: until [`WebTls::replace`], no handshake succeeds.
+    /// Creates a configuration without a certificate. No handshake succeeds until [`WebTls::replace`].
     ///
     /// # Errors
-    /// The crypto provider has no TLS: a defect of ours.
+    /// The crypto provider does not support TLS, which is a bug.
     pub fn pending() -> Result<Self, WebTlsError> {
         let builder = ServerConfig::builder_with_details(web_provider(), Arc::new(Clock::system()))
             .with_protocol_versions(&[&TLS13, &TLS12])
             .map_err(|error| WebTlsError::Unusable(error.to_string()))?
             .with_no_client_auth();
-        // It knows no name, so that it never has a certificate to show.
+        // An empty resolver never returns a certificate.
         let config = builder.with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
-        Ok(Self { config: ArcSwap::from_pointee(config), clients: ArcSwapOption::empty(), ends: 0.into() })
+        Ok(Self { config: ArcSwap::from_pointee(config), clients: ArcSwapOption::empty(), expiry: 0.into() })
     }
 
-    /// Puts another chain, key or trust in force: chain and key for connections that come from now on, trust for those
-    /// that stand as well. One whose certificate is no longer trusted ends at the next byte that comes or goes on it.
+    /// Replaces the chain and key for new connections, and the trust list for open ones too. A connection whose
+    /// certificate is no longer trusted is closed at its next read or write.
     ///
     /// # Errors
-    /// As [`WebTls::new`]; what was in force stays.
+    /// Those of [`WebTls::new`]. The previous configuration is kept.
     pub fn replace(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         clients: Option<(&Trust, &Clock)>,
     ) -> Result<(), WebTlsError> {
-        let ends = ends(&chain);
+        let expiry = expiry(&chain);
         let config = server_config(chain, key, clients)?;
-        self.ends.store(ends, Ordering::Relaxed);
-        self.clients.store(clients.map(Clients::of));
+        self.expiry.store(expiry, Ordering::Relaxed);
+        self.clients.store(clients.map(ClientTrust::of));
         self.config.store(Arc::new(config));
         Ok(())
     }
 
-    /// Whether the first certificate is still to come.
+    /// Whether there is no certificate yet.
     pub(crate) fn is_pending(&self) -> bool {
-        self.ends.load(Ordering::Relaxed) == 0
+        self.expiry.load(Ordering::Relaxed) == 0
     }
 
-    /// Time until the certificate ends; zero when it has ended, or while there is none.
+    /// Returns the time until the certificate expires; zero if it has expired, or there is none.
     #[must_use]
     pub fn left(&self, now: SystemTime) -> Duration {
-        let ends = UNIX_EPOCH + Duration::from_secs(self.ends.load(Ordering::Relaxed));
-        ends.duration_since(now).unwrap_or_default()
+        let expiry = UNIX_EPOCH + Duration::from_secs(self.expiry.load(Ordering::Relaxed));
+        expiry.duration_since(now).unwrap_or_default()
     }
 
     /// Reads chain and key from PEM files.
     ///
     /// # Errors
-    /// Names the file, what is wrong with it and what to do; also when the two are no pair.
+    /// A file is unusable, or the two do not match. The error names the file, the problem and the remedy.
     pub fn read(
         chain: &Path,
         key: &Path,
@@ -176,10 +177,10 @@ impl WebTls {
         Ok((certificates, private))
     }
 
-    /// Does the handshake on a new connection.
+    /// Performs the handshake on a new connection.
     ///
     /// # Errors
-    /// The client wants something else, shows what is not trusted, or takes too long.
+    /// The handshake fails or times out, or the client's certificate is not trusted.
     pub async fn accept(self: &Arc<Self>, stream: TcpStream) -> io::Result<Encrypted> {
         let acceptor = TlsAcceptor::from(self.config.load_full());
         let stream = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await??;
@@ -194,7 +195,7 @@ impl WebTls {
                 tls: Arc::clone(self),
                 identity: Arc::new(identity),
                 chain,
-                judged: None,
+                verified_by: None,
             })
         });
         let mut shown = shown.transpose()?;
@@ -205,20 +206,20 @@ impl WebTls {
     }
 }
 
-impl Clients {
+impl ClientTrust {
     fn of((trust, clock): (&Trust, &Clock)) -> Arc<Self> {
         Arc::new(Self { trust: trust.clone(), clock: clock.clone() })
     }
 }
 
-/// A TLS connection, and the certificate that its client showed.
+/// A TLS connection, and its client certificate.
 pub struct Encrypted {
     pub stream: TlsStream<TcpStream>,
     pub shown: Option<Shown>,
 }
 
 impl Encrypted {
-    /// Whether the client may still be here: what a certificate is worth can change while its connection stands.
+    /// Checks that the client's certificate is still trusted, which can change while the connection is open.
     pub fn check(&mut self) -> io::Result<()> {
         if self.shown.as_mut().is_none_or(Shown::stands) {
             Ok(())
@@ -231,32 +232,32 @@ impl Encrypted {
     }
 }
 
-/// A certificate of the cluster that a client showed.
+/// A cluster certificate that a client has presented.
 pub struct Shown {
     tls: Arc<WebTls>,
     pub identity: Arc<PeerIdentity>,
     chain: Vec<CertificateDer<'static>>,
-    /// By whom it was last found good.
-    judged: Option<Arc<Clients>>,
+    /// The trust list that last accepted the certificate.
+    verified_by: Option<Arc<ClientTrust>>,
 }
 
 impl Shown {
-    /// Whether it is still trusted. Cheap as long as nothing has changed.
+    /// Whether the certificate is still trusted. This is cheap while the trust list is unchanged.
     pub fn stands(&mut self) -> bool {
         let clients = self.tls.clients.load();
         let Some(clients) = &*clients else { return false };
-        if !self.judged.as_ref().is_some_and(|judged| Arc::ptr_eq(judged, clients)) {
+        if !self.verified_by.as_ref().is_some_and(|verified_by| Arc::ptr_eq(verified_by, clients)) {
             if clients.trust.judge_shown(&self.identity, &self.chain) != TrustDecision::Trusted {
                 return false;
             }
-            self.judged = Some(Arc::clone(clients));
+            self.verified_by = Some(Arc::clone(clients));
         }
         clients.clock.now() < self.identity.not_after
     }
 }
 
-/// When the first of a chain ends; 0 when it does not say so in a way that can be read.
-fn ends(chain: &[CertificateDer<'static>]) -> u64 {
+/// Returns when the leaf certificate expires, in seconds since 1970; 0 if it cannot be parsed.
+fn expiry(chain: &[CertificateDer<'static>]) -> u64 {
     let own = chain.first().and_then(|own| CertificateSummary::of_der(own).ok());
     own.map_or(0, |own| own.not_after)
 }
@@ -268,7 +269,7 @@ fn server_config(
 ) -> Result<ServerConfig, WebTlsError> {
     let unusable = |error: &dyn std::fmt::Display| WebTlsError::Unusable(error.to_string());
     let clock = clients.map_or_else(Clock::system, |(_, clock)| clock.clone());
-    // Clients of the line are not ours to choose: some know nothing newer than TLS 1.2.
+    // Some clients on the line support nothing newer than TLS 1.2.
     let builder = ServerConfig::builder_with_details(web_provider(), Arc::new(clock))
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(|error| unusable(&error))?;
@@ -282,7 +283,7 @@ fn server_config(
     config.alpn_protocols = vec![H2.to_vec(), b"http/1.1".to_vec()];
     config.max_early_data_size = 0;
     if clients.is_some() {
-        // A ticket would let a client back in without its certificate being looked at again, revoked or not.
+        // Session resumption would skip certificate verification, and readmit a revoked client.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
     }

@@ -1,4 +1,4 @@
-//! Gives a slow client time for as long as it keeps a minimum rate. Pure.
+//! Extends a slow client's timeout for as long as it keeps a minimum rate. Pure.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ pub const fn time_for(bytes: usize) -> Duration {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct UploadTimes {
-    /// From the request's head to the last byte of its body.
+    /// The time from the request's head to the last byte of its body.
     pub duration: Duration,
-    /// What it has added to the request's timeout.
+    /// The time that the upload has added to the request's timeout.
     pub extension: Duration,
 }
 
-/// Follows one request's body.
+/// Tracks the progress of one request's body.
 #[derive(Clone, Copy, Debug)]
 pub struct Upload {
     arrived: Instant,
@@ -43,7 +43,8 @@ impl Upload {
         Self { arrived, extension_max: time_for(bytes_max), times: UploadTimes::default() }
     }
 
-    /// Creates the upload of a request with this `timeout`. One that the client or the settings name limits the whole.
+    /// Creates the upload of a request with this `timeout`. A timeout from the client or the settings includes the
+    /// upload.
     pub fn of_request(config: &GatewayConfig, timeout: Option<Duration>, arrived: Instant) -> Self {
         let mut upload = Self::of_at_most(if timeout.is_some() { 0 } else { config.body_bytes_max }, arrived);
         // Only the settings change this limit, or make the two equal.
@@ -72,7 +73,7 @@ impl Upload {
 mod tests {
     use super::*;
 
-    /// Sends so many bytes in each second, and returns the second in which the upload times out.
+    /// Sends the given number of bytes in each second, and returns the second in which the upload times out.
     fn timeout_of(config: &GatewayConfig, timeout: Option<Duration>, seconds: &[usize]) -> Option<u64> {
         let start = Instant::now();
         let mut upload = Upload::of_request(config, timeout, start);

@@ -1,4 +1,4 @@
-//! Which keys a caller may create and revoke: only those that can do nothing that it cannot. Pure.
+//! Decides which keys a caller may create and revoke: only those whose rights do not exceed its own. Pure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,8 @@ use lineside_wire::{API_KEY_LOCAL_ONLY, ApiKey, allows_method, matches_pattern, 
 
 use super::{Auth, Caller, Who, seconds};
 
-/// What a key may do that outlives the login which created it. A login that is overheard leaves no operator behind.
+/// The methods allowed to a key that outlives the login that created it, so that an intercepted login cannot leave an
+/// operator's key behind.
 const LASTING_METHODS: [&str; 8] = [
     method::INFER,
     method::MODELS_LIST,
@@ -19,25 +20,25 @@ const LASTING_METHODS: [&str; 8] = [
     API_KEY_LOCAL_ONLY,
 ];
 
-/// Requests per second, and at once.
+/// A rate in requests per second, and a burst.
 type Quota = (f64, u32);
 
 /// The bounds of the keys that one caller manages.
 pub struct Delegation {
-    /// `None` for an admin's certificate, which has no bounds.
+    /// The caller's key. `None` for an admin's certificate, which has no bounds.
     own: Option<Arc<ApiKey>>,
     is_login: bool,
-    /// It is a login that was given the passphrase of the CA key.
+    /// Whether the caller is a login that was given the passphrase of the CA key.
     has_passphrase: bool,
     /// The CA key has a passphrase that the member lacks.
     is_ca_locked: bool,
     /// The gateway's limit for keys without their own.
     default_quota: Option<Quota>,
-    /// In seconds since 1970.
+    /// The current time, in seconds since 1970.
     now: u64,
 }
 
-/// What a caller asks of a new key. What it leaves out is as for its own key.
+/// A request for a new key. Omitted fields default to those of the caller's own key.
 #[derive(Debug, Default)]
 pub struct KeyRequest {
     pub name: String,
@@ -75,10 +76,10 @@ impl Delegation {
         Self { is_ca_locked, ..self }
     }
 
-    /// Completes a request. Returns it with the key's end, in seconds since 1970.
+    /// Fills in a request's defaults. Also returns the key's expiry, in seconds since 1970.
     ///
     /// # Errors
-    /// The key would exceed the caller's; the text says in what.
+    /// The key's rights would exceed the caller's. The message explains how.
     pub fn order(&self, request: KeyRequest) -> Result<(ApiKeyOrder, u64), String> {
         let KeyRequest { name, mut methods, models, lifetime, rate, burst, local_only } = request;
         let own = self.own.as_deref();
@@ -91,7 +92,7 @@ impl Delegation {
             Some(own) if rate.is_none() => (own.rate, burst.or(own.burst)),
             _ => (rate, burst),
         };
-        let latest = self.latest_end(&methods);
+        let latest = self.latest_expiry(&methods);
         let end = match lifetime {
             Some(lifetime) => self.now.saturating_add(lifetime.as_secs()),
             None => (self.now + API_KEY_LIFETIME.as_secs()).min(latest.unwrap_or(u64::MAX)),
@@ -112,18 +113,18 @@ impl Delegation {
         Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
     }
 
-    /// Whether the caller may know of a key: it names no model outside the caller's scope.
+    /// Whether the caller may see a key, which must name no model outside the caller's scope.
     pub fn sees(&self, row: &ApiKeyRow) -> bool {
         self.own.as_ref().is_none_or(|own| row.models.iter().all(|pattern| covers_models(own, pattern)))
     }
 
     /// # Errors
-    /// The key exceeds the caller's; the text says in what.
+    /// The key's rights exceed the caller's. The message explains how.
     pub fn may_revoke(&self, row: &ApiKeyRow) -> Result<(), String> {
         self.check_rights(&row.models, &row.methods, quota(row.rate, row.burst))?;
         // A login is shorter than nearly every key, and must be able to revoke one that leaked.
-        let own_end = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
-        if own_end.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
+        let own_expiry = self.own.as_ref().and_then(|own| own.expires).filter(|_| !self.is_login);
+        if own_expiry.is_some_and(|own| row.expires.is_none_or(|end| own < end)) {
             return Err("it expires later than the caller's key".to_owned());
         }
         Ok(())
@@ -133,7 +134,7 @@ impl Delegation {
         self.is_login && self.is_ca_locked && !self.has_passphrase
     }
 
-    fn latest_end(&self, methods: &[String]) -> Option<u64> {
+    fn latest_expiry(&self, methods: &[String]) -> Option<u64> {
         if self.is_login
             && !self.lacks_passphrase()
             && methods.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str()))
@@ -147,7 +148,7 @@ impl Delegation {
         &self,
         models: &[String],
         methods: &[String],
-        asked: Option<Quota>,
+        requested: Option<Quota>,
     ) -> Result<(), String> {
         let Some(own) = &self.own else { return Ok(()) };
         // A `*` in an entry is matched as text, and so only by a `*` of the caller's.
@@ -164,7 +165,7 @@ impl Delegation {
         let own_quota = quota(own.rate, own.burst);
         let Some((rate, burst)) = own_quota.or(self.default_quota) else { return Ok(()) };
         // A key without a limit of its own has that of each gateway, which can be higher.
-        if asked.map_or(own_quota.is_some(), |asked| rate < asked.0 || burst < asked.1) {
+        if requested.map_or(own_quota.is_some(), |requested| rate < requested.0 || burst < requested.1) {
             return Err(format!("the caller is limited to a rate of {rate} and a burst of {burst}"));
         }
         Ok(())
@@ -213,14 +214,14 @@ mod tests {
         }
     }
 
-    fn asking(methods: &[&str]) -> KeyRequest {
+    fn key_request(methods: &[&str]) -> KeyRequest {
         KeyRequest { methods: texts(methods), ..KeyRequest::default() }
     }
 
     #[test]
     fn what_is_left_out_is_the_callers_own() {
         let own = of(&["weld-*"], &["infer", "local-only"], Some(5));
-        let (order, end) = own.order(asking(&["infer"])).unwrap();
+        let (order, end) = own.order(key_request(&["infer"])).unwrap();
         assert_eq!((order.models, order.methods), (texts(&["weld-*"]), texts(&["infer", "local-only"])));
         assert_eq!((order.rate, end), (Some(5), NOW + HOUR));
     }
@@ -229,17 +230,17 @@ mod tests {
     fn a_pattern_is_covered_only_by_one_that_matches_all_that_it_matches() {
         let own = of(&["weld-*", "*-v2"], &["infer", "models.*"], None);
         let with =
-            |model: &str| own.order(KeyRequest { models: Some(texts(&[model])), ..asking(&["infer"]) });
+            |model: &str| own.order(KeyRequest { models: Some(texts(&[model])), ..key_request(&["infer"]) });
         assert!(["weld-a", "weld-*", "weld-a*", "a*-v2"].iter().all(|model| with(model).is_ok()));
         assert!(["*", "weld*", "*weld-a", "*-v*"].iter().all(|model| with(model).is_err()));
-        assert!(own.order(asking(&["models.l*"])).is_ok() && own.order(asking(&["*"])).is_err());
-        assert!(of(&["*"], &["*"], None).order(asking(&["records"])).is_err());
+        assert!(own.order(key_request(&["models.l*"])).is_ok() && own.order(key_request(&["*"])).is_err());
+        assert!(of(&["*"], &["*"], None).order(key_request(&["records"])).is_err());
     }
 
     #[test]
     fn a_rate_of_its_own_does_not_lift_that_of_the_gateway() {
         let own = Delegation { default_quota: Some((10.0, 20)), ..of(&["*"], &["infer"], None) };
-        let with = |rate, burst| own.order(KeyRequest { rate, burst, ..asking(&["infer"]) }).is_ok();
+        let with = |rate, burst| own.order(KeyRequest { rate, burst, ..key_request(&["infer"]) }).is_ok();
         assert!(with(None, None) && with(Some(10), Some(20)));
         assert!(!with(Some(11), None) && !with(Some(1), Some(21)));
     }
@@ -261,15 +262,15 @@ mod tests {
         assert!(key.may_revoke(&row).is_err());
         let login = Delegation { is_login: true, ..key };
         assert_eq!(login.may_revoke(&row), Ok(()));
-        assert_eq!(login.order(asking(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
-        assert_eq!(login.order(asking(&["infer", "records"])).unwrap().1, NOW + HOUR);
+        assert_eq!(login.order(key_request(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
+        assert_eq!(login.order(key_request(&["infer", "records"])).unwrap().1, NOW + HOUR);
         let longer = Some(Duration::from_secs(HOUR + 1));
-        assert!(login.order(KeyRequest { lifetime: longer, ..asking(&["records"]) }).is_err());
+        assert!(login.order(KeyRequest { lifetime: longer, ..key_request(&["records"]) }).is_err());
         let locked = login.with_ca_locked(true);
-        assert_eq!(locked.order(asking(&["infer"])).unwrap().1, NOW + HOUR);
-        let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..asking(&["infer"]) };
+        assert_eq!(locked.order(key_request(&["infer"])).unwrap().1, NOW + HOUR);
+        let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..key_request(&["infer"]) };
         assert!(locked.order(lasting).unwrap_err().contains("passphrase"));
         let trusted = Delegation { has_passphrase: true, ..locked };
-        assert_eq!(trusted.order(asking(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
+        assert_eq!(trusted.order(key_request(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
     }
 }

@@ -1,7 +1,8 @@
-//! Logins to the web UI: keys of this gateway alone, which are in no trust list and end with the process.
+//! Logins to the web UI: keys that only this gateway accepts. They are in no trust list, and end with the process.
 //!
-//! One is made at each start, for a browser on the same machine: who can read that terminal can end the process, too.
-//! Others are sessions in a role, each for a single-use code of `lineside login`.
+//! The *startup login* is created at each start for a browser on the same machine: a user who can read that terminal
+//! can also stop the process. The others are sessions with a role, each issued for a single-use code of
+//! `lineside login`.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -24,17 +25,18 @@ use super::{
 };
 use crate::{errors::Rejection, transport::proxies};
 
-/// How long it can be used: long enough to set a cluster up, too short to be forgotten in the history of a browser.
+/// The lifetime of the startup login: long enough to set up a cluster, and too short to be a risk in a browser's
+/// history.
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-/// What every code begins with; 32 hexadecimal digits follow.
-const CODE_MARK: &str = "lsc_";
+/// The prefix of every login code; 32 hexadecimal digits follow.
+const CODE_PREFIX: &str = "lsc_";
 
 /// The logins of one gateway.
 #[derive(Default)]
 pub(crate) struct Logins {
-    of_start: OnceLock<Arc<ApiKey>>,
-    is_start_ended: AtomicBool,
+    startup: OnceLock<Arc<ApiKey>>,
+    is_startup_ended: AtomicBool,
     /// Locked only for keys that are in no trust list.
     sessions: Mutex<Sessions>,
 }
@@ -44,9 +46,9 @@ pub(crate) struct Logins {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "LoginSession")]
 pub struct Session {
-    /// Used like an API key.
+    /// The session key, which is used like an API key.
     key: String,
-    /// In seconds since 1970.
+    /// When the session expires, in seconds since 1970.
     expires: u64,
 }
 
@@ -55,9 +57,9 @@ impl Logins {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn of_start(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
+    fn startup(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
         let is_valid = |key: &&Arc<ApiKey>| *key.id == id && !key.is_over(now);
-        self.of_start.get().filter(is_valid).filter(|_| !self.is_start_ended.load(Relaxed)).cloned()
+        self.startup.get().filter(is_valid).filter(|_| !self.is_startup_ended.load(Relaxed)).cloned()
     }
 
     /// Whether the session with this id was given the passphrase of the CA key.
@@ -67,21 +69,21 @@ impl Logins {
 
     /// The login with this id, if it is valid now.
     pub(super) fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
-        self.of_start(id, now).or_else(|| self.sessions().get(id, now))
+        self.startup(id, now).or_else(|| self.sessions().get(id, now))
     }
 }
 
 impl Auth {
-    /// Makes the login of this start, for the next quarter of an hour. Only the first one counts.
+    /// Creates the startup login, which is valid for 15 minutes. Only the first call returns a valid key.
     pub fn make_login(&self) -> WholeApiKey {
         let methods = ["*"].iter().chain(&NAMED_METHODS).map(|method| (*method).to_owned()).collect();
         let expires = seconds(self.clock.now() + LOGIN_LIFETIME);
         let (key, known) = new_key("the login of this start".to_owned(), methods, expires);
-        let _the_first_stays = self.login.of_start.set(Arc::new(known));
+        let _already_set = self.login.startup.set(Arc::new(known));
         key
     }
 
-    /// Makes a single-use code for a session at this gateway, which is reached at `http`.
+    /// Issues a single-use code for a session at this gateway, whose address is `http`.
     pub fn issue_login_code(
         &self,
         name: String,
@@ -91,7 +93,7 @@ impl Auth {
     ) -> LoginResponse {
         let (secret, user) = (rand::random::<u128>(), User { name, role, has_passphrase });
         let expires = self.login.sessions().add_code(secret, user, seconds(self.clock.now()));
-        let code = format!("{CODE_MARK}{secret:032x}");
+        let code = format!("{CODE_PREFIX}{secret:032x}");
         LoginResponse {
             code,
             expires,
@@ -105,14 +107,14 @@ impl Auth {
     /// Exchanges a code for a session.
     ///
     /// # Errors
-    /// 401: the code is not valid. 429: this address has shown more of those than it may.
+    /// 401 if the code is invalid. 429 if the address has presented too many invalid codes.
     pub fn log_in(&self, code: &str, address: IpAddr) -> Result<Session, Rejection> {
         let now = seconds(self.clock.now());
-        let secret = code.strip_prefix(CODE_MARK).and_then(|digits| u128::from_str_radix(digits, 16).ok());
+        let secret = code.strip_prefix(CODE_PREFIX).and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let Some(User { name, role, has_passphrase }) =
             secret.and_then(|secret| self.login.sessions().take_code(secret, now))
         else {
-            self.count_guess(address)?;
+            self.count_invalid_key(address)?;
             let text = "this login link was used, has expired or is for another machine: `lineside login` \
                         prints a new one";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text));
@@ -128,25 +130,25 @@ impl Auth {
     pub fn log_out(&self, caller: &Caller) {
         let Who::Key(key) = &caller.who else { return };
         self.login.sessions().end(*key.id);
-        if self.login.of_start.get().is_some_and(|login| login.hash == key.hash) {
-            self.login.is_start_ended.store(true, Relaxed);
+        if self.login.startup.get().is_some_and(|login| login.hash == key.hash) {
+            self.login.is_startup_ended.store(true, Relaxed);
         }
     }
 
-    /// The valid login that a text is. That of the start must come from this machine.
+    /// Returns the valid login that matches `text`. The startup login is accepted only from this machine.
     pub(super) fn find_login(
         &self,
         text: &[u8],
         origin: &Origin,
         headers: &HeaderMap,
     ) -> Option<Arc<ApiKey>> {
-        let shown: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let (id, now) = (shown.id().0, seconds(self.clock.now()));
-        let of_start = self
+        let presented: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
+        let (id, now) = (presented.id().0, seconds(self.clock.now()));
+        let startup = self
             .login
-            .of_start(id, now)
+            .startup(id, now)
             .filter(|_| proxies::is_from_here(self.config.get().http.ip(), origin.address, headers));
-        of_start.or_else(|| self.login.sessions().get(id, now)).filter(|known| shown.is(known))
+        startup.or_else(|| self.login.sessions().get(id, now)).filter(|known| presented.is(known))
     }
 
     /// Whether the caller's login was given the passphrase of the CA key.
@@ -154,7 +156,7 @@ impl Auth {
         matches!(&caller.who, Who::Key(key) if self.login.has_passphrase(*key.id))
     }
 
-    /// Whether a key that a caller came with is a login that is still valid.
+    /// Whether `key` is a login that is still valid.
     pub fn is_login(&self, key: &ApiKey) -> bool {
         self.login.get(*key.id, seconds(self.clock.now())).is_some_and(|login| login.hash == key.hash)
     }

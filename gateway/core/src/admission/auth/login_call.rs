@@ -9,7 +9,7 @@ use crate::config::Tls;
 #[derive(Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LoginRequest {
-    /// Who logs in, for the log and for corrections.
+    /// The user's name, for the log and for corrections.
     pub name: String,
     /// The passphrase of the CA key, with which the session can create keys that outlast it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -22,13 +22,13 @@ pub struct LoginRequest {
 #[derive(Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LoginResponse {
-    /// What `POST /v1/login` takes.
+    /// The single-use code for `POST /v1/login`.
     pub code: String,
-    /// In seconds since 1970.
+    /// When the code expires, in seconds since 1970.
     pub expires: u64,
     /// The gateway's address for other machines.
     pub http: String,
-    /// Where its certificate for HTTPS comes from.
+    /// The source of the gateway's HTTPS certificate.
     pub tls: Tls,
     /// Keys that the session creates end with it, for lack of the CA key's passphrase.
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! Whose a job is, and who may see it.
+//! Ownership and visibility of jobs.
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +13,7 @@ use crate::admission::{
 };
 
 impl Caller {
-    /// A caller without a connection of its own, who was authenticated and charged before: the owner of a job that runs,
+    /// Creates a caller without a connection, which is already authenticated and charged: the owner of a running job,
     /// or the client of another gateway.
     pub fn internal(who: Who) -> Self {
         Self {
@@ -26,19 +26,19 @@ impl Caller {
         }
     }
 
-    /// The same caller, with what these headers say about leaving the cluster.
+    /// Sets the caller's egress restrictions from `headers`.
     #[must_use]
     pub fn with_headers(self, headers: &HeaderMap) -> Self {
         Self { egress: Egress::of(headers), ..self }
     }
 
-    /// The same caller for the calls of one batch, of which it has already been charged `paid`.
+    /// Returns the caller for the calls of one batch, of which `paid` are already charged.
     #[must_use]
     pub fn in_batch(&self, paid: u64) -> Self {
         Self { batch: Some(Batch::new(self.charged, paid)), ..self.clone() }
     }
 
-    /// The same caller, whose requests stay in the cluster if `is_local_only`.
+    /// Keeps the caller's requests in the cluster if `is_local_only`.
     #[must_use]
     pub fn local_only(self, is_local_only: bool) -> Self {
         Self { egress: self.egress.forbid(is_local_only), ..self }
@@ -49,12 +49,12 @@ impl Caller {
         self.egress.is_local_only
     }
 
-    /// Whether its requests may leave the cluster, by their headers and its key.
+    /// Returns the combined egress restrictions of the request's headers and the caller's key.
     pub fn egress(&self) -> Egress {
         self.egress.forbid(self.is_local_only())
     }
 
-    /// The name of its key or certificate; empty without one.
+    /// The name of the caller's key or certificate; empty without one.
     pub fn name(&self) -> &str {
         match &self.who {
             Who::Key(key) => &key.name,
@@ -63,12 +63,12 @@ impl Caller {
         }
     }
 
-    /// The API key in its request's `headers`, if that is not one of the cluster and the caller has no certificate.
+    /// Returns the API key in `headers`, if the cluster did not issue it and the caller has no certificate.
     pub(crate) fn unverified_name<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
-        super::shown(headers).filter(|_| matches!(self.who, Who::Anonymous))
+        super::presented_key(headers).filter(|_| matches!(self.who, Who::Anonymous))
     }
 
-    /// Whose the jobs are that it hands in.
+    /// Returns the owner of the jobs that the caller submits.
     pub fn owner(&self) -> Owner {
         match &self.who {
             Who::Anonymous => Owner::Anybody,
@@ -78,8 +78,8 @@ impl Caller {
         }
     }
 
-    /// Whether it looks after the cluster, and sees everybody's jobs: an admin, a member, which has them on its disk, or a
-    /// key with `jobs.all` and all models.
+    /// Whether the caller operates the cluster, and so sees all jobs: an admin, a member, which has them on its disk,
+    /// or a key with `jobs.all` and all models.
     pub fn is_operator(&self) -> bool {
         match &self.who {
             Who::Anonymous => false,
@@ -89,7 +89,7 @@ impl Caller {
         }
     }
 
-    /// Whether its requests and jobs must not leave for an upstream.
+    /// Whether the caller's requests and jobs must not be sent to an upstream.
     pub fn is_local_only(&self) -> bool {
         match &self.who {
             Who::Key(key) => key.is_local_only(),
@@ -99,7 +99,7 @@ impl Caller {
         }
     }
 
-    /// Whether it may see a job of this owner.
+    /// Whether the caller may see a job of this owner.
     pub fn sees(&self, owner: Owner) -> bool {
         self.is_operator() || self.owner() == owner
     }

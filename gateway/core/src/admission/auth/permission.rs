@@ -3,12 +3,12 @@
 use lineside_certs::{API_KEY_LOGGING, API_KEY_PUSH};
 use lineside_wire::{gateway_method, method};
 
-/// What can be asked of the gateway, as far as it can be allowed or not. The names are those of the methods.
+/// An action that can be allowed or denied. Permissions are named after their methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Permission {
-    /// `infer`: run a model, in whatever form.
+    /// `infer`: run a model, over any protocol.
     Infer,
-    /// `models.list`, `models.get`: see the models.
+    /// `models.list`, `models.get`: list and describe models.
     Models,
     /// `models.statistics`.
     Statistics,
@@ -16,19 +16,19 @@ pub enum Permission {
     Load,
     /// `models.unload`.
     Unload,
-    /// `repository.push`: bring models into the cluster.
+    /// `repository.push`: upload models to the cluster.
     Push,
     /// `cluster.members`, `cluster.status`, `cluster.watch`.
     Cluster,
     /// `logging`: change what the gateway logs.
     Logging,
-    /// `member.cordon`, `member.undrain`: whether a machine takes work.
+    /// `member.cordon`, `member.undrain`: control whether a machine accepts work.
     Cordon,
-    /// `member.drain`: end a machine's process.
+    /// `member.drain`: shut down a machine's process.
     Drain,
-    /// `tokens.create`: let another machine in.
+    /// `tokens.create`: let another machine join.
     Invite,
-    /// `requests.get`: see what others sent.
+    /// `requests.get`: see the requests of other callers.
     Pictures,
     /// `upstreams.check`: send test requests, which spend budget.
     CheckUpstreams,
@@ -66,7 +66,7 @@ impl Permission {
         Self::Stations,
     ];
 
-    /// The methods that go by it. Whoever may call one of them may call all.
+    /// Returns the methods that the permission covers. A caller that may call one of them may call all.
     pub const fn methods(self) -> &'static [&'static str] {
         match self {
             Self::Infer => &[method::INFER],
@@ -90,18 +90,18 @@ impl Permission {
         }
     }
 
-    /// Its name in messages.
+    /// The permission's name in messages.
     pub(super) const fn name(self) -> &'static str {
         self.methods()[0]
     }
 
-    /// Whether it changes what others get.
+    /// Whether the permission changes state that affects other callers.
     pub(super) const fn changes(self) -> bool {
         matches!(self, Self::Load | Self::Unload | Self::Push | Self::Logging)
     }
 
-    /// Whether it is an operator's: nobody has it whose key does not name it, whatever the settings open to others.
-    pub(super) const fn is_operators(self) -> bool {
+    /// Whether the permission is reserved for operators: a key must name it, and no setting opens it to other callers.
+    pub(super) const fn is_operator_only(self) -> bool {
         match self {
             Self::Cordon
             | Self::Drain
@@ -125,8 +125,8 @@ impl Permission {
     }
 }
 
-/// What the page offers only to those who may.
-pub(super) const OFFERED: [Permission; 12] = [
+/// The actions that the web UI offers only to callers with the permission.
+pub(super) const UI_ACTIONS: [Permission; 12] = [
     Permission::Load,
     Permission::Unload,
     Permission::Cordon,

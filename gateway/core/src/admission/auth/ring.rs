@@ -1,4 +1,4 @@
-//! The keys that are in force, and whom a text that is shown belongs to.
+//! The current API keys, and the verification of a presented key.
 
 use std::{collections::HashMap, num::NonZeroU32, sync::Arc};
 
@@ -14,17 +14,17 @@ type Quota = (NonZeroU32, Option<NonZeroU32>);
 #[derive(Default)]
 pub struct KeyRing {
     by_id: HashMap<[u8; 8], Arc<ApiKey>>,
-    /// The limits that keys have of their own. Keys with the same one are counted each by itself in the same place.
+    /// The limiters of keys that have their own limit. Keys with equal quotas share a limiter, with a bucket each.
     own: HashMap<Quota, Arc<Limiter>>,
 }
 
-/// The limit of its own that a key has.
+/// Returns the key's own quota, if it has one.
 fn quota_of(key: &ApiKey) -> Option<Quota> {
     Some((NonZeroU32::new(key.rate?)?, key.burst.and_then(NonZeroU32::new)))
 }
 
 impl KeyRing {
-    /// A ring with these keys. Limits that `before` has already keep their counts.
+    /// Creates a ring with these keys. Limiters that `before` already has keep their state.
     pub fn new(keys: Vec<ApiKey>, before: &Self) -> Self {
         let mut own = HashMap::new();
         for quota in keys.iter().filter_map(quota_of) {
@@ -37,11 +37,11 @@ impl KeyRing {
         Self { by_id, own }
     }
 
-    /// The key that a text is, if it is valid now, in seconds since 1970.
+    /// Returns the key that matches `text`, if it is valid at `now`, in seconds since 1970.
     pub fn find(&self, text: &[u8], now: u64) -> Option<Arc<ApiKey>> {
-        let shown: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let known = self.by_id.get(&shown.id().0)?;
-        (shown.is(known) && !known.is_over(now)).then(|| Arc::clone(known))
+        let presented: WholeApiKey = std::str::from_utf8(text).ok()?.parse().ok()?;
+        let known = self.by_id.get(&presented.id().0)?;
+        (presented.is(known) && !known.is_over(now)).then(|| Arc::clone(known))
     }
 
     /// The key with this id, if it is valid now.
@@ -49,17 +49,17 @@ impl KeyRing {
         self.by_id.get(&id).filter(|key| !key.is_over(now)).cloned()
     }
 
-    /// Whether a key that was found once is valid now.
+    /// Whether a previously verified key is still valid.
     pub fn has(&self, key: &ApiKey, now: u64) -> bool {
         !key.is_over(now) && self.by_id.get(&*key.id).is_some_and(|known| known.hash == key.hash)
     }
 
-    /// The limit that a key has of its own, if any.
+    /// Returns the key's own limiter, if it has one.
     pub(crate) fn limit_of(&self, key: &ApiKey) -> Option<&Limiter> {
         self.own.get(&quota_of(key)?).map(|limiter| &**limiter)
     }
 
-    /// The limit that the key with this id has of its own, if any.
+    /// Returns the limiter of the key with this id, if it has its own.
     pub(crate) fn limit_of_id(&self, id: [u8; 8]) -> Option<&Limiter> {
         self.limit_of(self.by_id.get(&id)?)
     }

@@ -16,7 +16,7 @@ impl Caller {
         matches!(&self.who, Who::Key(key) if !key.models.iter().any(matches_all))
     }
 
-    /// Whether the caller may know of this model. Its methods decide what it may do with it.
+    /// Whether the model is visible to the caller. The caller's methods determine what it may do with the model.
     pub fn sees_model(&self, model: &str) -> bool {
         match &self.who {
             Who::Key(key) => key.may_use(model),
@@ -24,7 +24,7 @@ impl Caller {
         }
     }
 
-    /// Returns the models that the caller may know of.
+    /// Returns the models that are visible to the caller.
     pub(crate) fn visible_models(&self, models: Arc<[ModelInfo]>) -> Arc<[ModelInfo]> {
         if !self.is_scoped() {
             return models;

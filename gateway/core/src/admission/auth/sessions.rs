@@ -11,16 +11,16 @@ pub const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// How long a session lasts: a long shift.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// Unused codes at a time. One more ends the oldest.
+/// Maximum number of unused codes. A further one evicts the oldest.
 const CODES_MAX: usize = 16;
 
-/// Sessions at a time. One more ends the oldest.
+/// Maximum number of sessions. A further one evicts the oldest.
 const SESSIONS_MAX: usize = 64;
 
-/// The user that a code was made for.
+/// The user that a code was issued to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct User {
-    /// For the log and for corrections.
+    /// The user's name, for the log and for corrections.
     pub(super) name: String,
     pub(super) role: AccessRole,
     /// `lineside login` was given the passphrase of the CA key.
@@ -33,11 +33,11 @@ struct Code {
     expires: u64,
 }
 
-/// Those of one gateway, oldest first.
+/// The codes and sessions of one gateway, oldest first.
 #[derive(Default)]
 pub(super) struct Sessions {
     codes: VecDeque<Code>,
-    /// Each with whether its user has the passphrase.
+    /// Each session's key, and whether its user has the passphrase.
     keys: VecDeque<(Arc<ApiKey>, bool)>,
 }
 
@@ -52,7 +52,7 @@ impl Sessions {
         expires
     }
 
-    /// Uses up a valid code, and returns its user.
+    /// Consumes a valid code, and returns its user.
     pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<User> {
         let at = self.codes.iter().position(|code| code.secret == secret)?;
         self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.user)

@@ -7,7 +7,7 @@ use crate::{config::GatewayConfig, gateway::shared::Shared};
 
 const TEXT: &str = "lsk_1a1a1a1a1a1a1a1a_BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc";
 
-fn known(models: &[&str], methods: &[&str]) -> ApiKey {
+fn api_key(models: &[&str], methods: &[&str]) -> ApiKey {
     let whole: WholeApiKey = TEXT.parse().expect("a key");
     let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
     ApiKey {
@@ -48,7 +48,7 @@ fn certificate(role: Role) -> Arc<PeerIdentity> {
 #[test]
 fn a_key_is_found_wherever_clients_put_it() {
     let name = HeaderMap::new();
-    assert_eq!(shown(&name), None);
+    assert_eq!(presented_key(&name), None);
     let bearer = format!("bearer  {TEXT} ");
     for rows in [
         &[("x-api-key", TEXT)][..],
@@ -56,17 +56,17 @@ fn a_key_is_found_wherever_clients_put_it() {
         &[("x-api-key", "the proxy"), ("authorization", &bearer)],
         &[("x-api-key", TEXT), ("authorization", "Bearer sk-unused")],
     ] {
-        assert_eq!(shown(&head(rows)), Some(TEXT.as_bytes()), "{rows:?}");
+        assert_eq!(presented_key(&head(rows)), Some(TEXT.as_bytes()), "{rows:?}");
     }
-    assert_eq!(shown(&head(&[("authorization", "Bearer sk-unused")])), Some(&b"sk-unused"[..]));
+    assert_eq!(presented_key(&head(&[("authorization", "Bearer sk-unused")])), Some(&b"sk-unused"[..]));
     for nothing in [("authorization", "Basic bGluZQ=="), ("authorization", "Bearer "), ("x-api-key", " ")] {
-        assert_eq!(shown(&head(&[nothing])), None, "{nothing:?}");
+        assert_eq!(presented_key(&head(&[nothing])), None, "{nothing:?}");
     }
 }
 
 #[test]
 fn a_key_is_valid_until_its_end_and_only_whole() {
-    let key = ApiKey { expires: Some(1_000), ..known(&["*"], &["infer"]) };
+    let key = ApiKey { expires: Some(1_000), ..api_key(&["*"], &["infer"]) };
     let ring = KeyRing::new(vec![key], &KeyRing::default());
     assert!(ring.find(TEXT.as_bytes(), 999).is_some());
     assert!(ring.find(TEXT.as_bytes(), 1_000).is_none(), "its time is over");
@@ -83,7 +83,7 @@ fn a_key_is_valid_until_its_end_and_only_whole() {
 fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
     let caller = |methods: &[&str]| {
         let shared = Shared::new(GatewayConfig::default());
-        shared.auth.set_keys(vec![known(&["*"], methods)]);
+        shared.auth.set_keys(vec![api_key(&["*"], methods)]);
         let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
         let job = Caller::internal(Who::Key(shared.auth.key_of([0x1a; 8]).unwrap()));
         (caller.is_local_only(), job.is_local_only(), shared.auth.allows(&caller, Permission::Infer, None))
@@ -97,7 +97,7 @@ fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
-    let key = ApiKey { rate: Some(1), burst: Some(2), ..known(&["*"], &["infer"]) };
+    let key = ApiKey { rate: Some(1), burst: Some(2), ..api_key(&["*"], &["infer"]) };
     let first = KeyRing::new(vec![key.clone()], &KeyRing::default());
     let charged = |ring: &KeyRing, key: &ApiKey| {
         ring.limit_of(key).expect("its own").charge(ClientKey::Key(*key.id), 2).is_ok()
@@ -107,34 +107,34 @@ async fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
     assert!(!charged(&second, &key), "a new list gives nobody a new quota");
     let more = ApiKey { burst: Some(3), ..key };
     assert!(charged(&KeyRing::new(vec![more.clone()], &second), &more));
-    assert!(second.limit_of(&known(&["*"], &["infer"])).is_none());
+    assert!(second.limit_of(&api_key(&["*"], &["infer"])).is_none());
 }
 
 #[test]
 fn callers_are_their_certificate_then_their_key_then_their_name_then_their_address() {
     let shared = Shared::new(GatewayConfig::default());
-    shared.auth.set_keys(vec![known(&["*"], &["infer"])]);
+    shared.auth.set_keys(vec![api_key(&["*"], &["infer"])]);
     let caller =
         |origin: &Origin, rows: &[(&'static str, &str)]| shared.auth.caller(origin, &head(rows)).unwrap();
-    let shown = Origin { certificate: Some(certificate(Role::Client)), ..origin() };
-    assert!(matches!(caller(&shown, &[("x-api-key", TEXT)]).who, Who::Certificate(_)));
+    let certified = Origin { certificate: Some(certificate(Role::Client)), ..origin() };
+    assert!(matches!(caller(&certified, &[("x-api-key", TEXT)]).who, Who::Certificate(_)));
     let keyed = caller(&origin(), &[("x-api-key", TEXT)]);
     assert!(matches!(keyed.who, Who::Key(key) if key.name == "press-7"));
     assert_eq!(keyed.charged, ClientKey::Key([0x1a; 8]));
     let named = caller(&origin(), &[("authorization", "Bearer sk-unused")]);
     assert!(matches!((named.who, named.charged), (Who::Anonymous, ClientKey::Name { .. })));
-    let nobody = caller(&origin(), &[]);
-    assert!(matches!((nobody.who, nobody.charged), (Who::Anonymous, ClientKey::Address(_))));
+    let anonymous = caller(&origin(), &[]);
+    assert!(matches!((anonymous.who, anonymous.charged), (Who::Anonymous, ClientKey::Address(_))));
 }
 
 #[test]
 fn behind_a_trusted_proxy_a_client_is_where_the_proxy_says() {
     let trusted_proxies = vec!["10.0.0.7".parse().expect("a network")];
     let shared = Shared::new(GatewayConfig { trusted_proxies, ..GatewayConfig::default() });
-    let told = head(&[("x-forwarded-for", "192.0.2.9")]);
-    assert_eq!(shared.auth.caller(&origin(), &told).unwrap().address, IpAddr::from([192, 0, 2, 9]));
-    let stranger = Origin { address: IpAddr::from([10, 0, 0, 8]), ..origin() };
-    assert_eq!(shared.auth.caller(&stranger, &told).unwrap().address, stranger.address);
+    let forwarded = head(&[("x-forwarded-for", "192.0.2.9")]);
+    assert_eq!(shared.auth.caller(&origin(), &forwarded).unwrap().address, IpAddr::from([192, 0, 2, 9]));
+    let untrusted = Origin { address: IpAddr::from([10, 0, 0, 8]), ..origin() };
+    assert_eq!(shared.auth.caller(&untrusted, &forwarded).unwrap().address, untrusted.address);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn what_is_required_can_change_while_the_gateway_is_open() {
 #[test]
 fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
     let shared = Shared::new(GatewayConfig::default());
-    shared.auth.set_keys(vec![known(&["defect*"], &["infer", "models.l*"])]);
+    shared.auth.set_keys(vec![api_key(&["defect*"], &["infer", "models.l*"])]);
     let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
     let may = |permission, model| shared.auth.may(&caller, permission, model);
     assert_eq!(may(Permission::Infer, Some("defect-v2")), Ok(()));
@@ -159,9 +159,9 @@ fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
     assert_eq!(may(Permission::Models, None), Ok(()), "of a list, what is in it is asked later");
     assert_eq!(may(Permission::Load, Some("defect-v2")), Ok(()), "models.l* is models.load, too");
     let text = |permission, model| may(permission, model).unwrap_err().message;
-    let told = text(Permission::Infer, Some("weld"));
-    assert!(told.contains("\"press-7\" (1a1a1a1a1a1a1a1a)") && told.contains("defect*"), "{told}");
-    assert!(told.contains("lineside keys create --name \"press-7\" --model \"weld\""), "{told}");
+    let denial = text(Permission::Infer, Some("weld"));
+    assert!(denial.contains("\"press-7\" (1a1a1a1a1a1a1a1a)") && denial.contains("defect*"), "{denial}");
+    assert!(denial.contains("lineside keys create --name \"press-7\" --model \"weld\""), "{denial}");
     assert!(text(Permission::Unload, Some("defect-v2")).contains("--method models.unload"));
     assert!(text(Permission::Cluster, None).contains("cluster.members"));
     assert!(text(Permission::Infer, Some(&"x".repeat(10_000))).len() < 1_000);
@@ -170,12 +170,12 @@ fn a_key_may_what_it_says_and_is_told_what_it_lacks() {
 #[test]
 fn a_key_that_is_revoked_loses_what_it_opened_before() {
     let shared = Shared::new(GatewayConfig::default());
-    shared.auth.set_keys(vec![known(&["*"], &["*"])]);
+    shared.auth.set_keys(vec![api_key(&["*"], &["*"])]);
     let caller = shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
     assert!(
         shared.auth.may(&caller, Permission::Infer, Some("weld")).is_ok() && shared.auth.is_valid(&caller)
     );
-    let other = ApiKey { id: [9; 8].into(), ..known(&["*"], &["*"]) };
+    let other = ApiKey { id: [9; 8].into(), ..api_key(&["*"], &["*"]) };
     shared.auth.set_keys(vec![other]);
     let refused = shared.auth.may(&caller, Permission::Infer, Some("weld")).unwrap_err();
     assert!(refused.code == FaultCode::PermissionDenied && refused.message.contains("revoked"), "{refused}");
@@ -219,15 +219,15 @@ fn who_may_change_models_is_a_setting() {
 #[test]
 fn a_board_whose_clock_starts_anew_takes_no_key_whose_time_is_over() {
     let clock = lineside_certs::Clock::reading(|| SystemTime::UNIX_EPOCH);
-    let known_once = wall_clock() + std::time::Duration::from_secs(1_000_000);
-    clock.learn(known_once);
+    let last_known = wall_clock() + std::time::Duration::from_secs(1_000_000);
+    clock.learn(last_known);
     let shared = Shared::with(GatewayConfig::default(), None, clock);
-    let ends = seconds(known_once);
-    let shown = || shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)]));
-    shared.auth.set_keys(vec![ApiKey { expires: Some(ends - 1), ..known(&["*"], &["infer"]) }]);
-    assert!(shown().is_err());
-    shared.auth.set_keys(vec![ApiKey { expires: Some(ends + 1_000), ..known(&["*"], &["infer"]) }]);
-    assert!(shown().is_ok());
+    let expiry = seconds(last_known);
+    let authenticate = || shared.auth.caller(&origin(), &head(&[("x-api-key", TEXT)]));
+    shared.auth.set_keys(vec![ApiKey { expires: Some(expiry - 1), ..api_key(&["*"], &["infer"]) }]);
+    assert!(authenticate().is_err());
+    shared.auth.set_keys(vec![ApiKey { expires: Some(expiry + 1_000), ..api_key(&["*"], &["infer"]) }]);
+    assert!(authenticate().is_ok());
 }
 
 #[test]
@@ -242,16 +242,18 @@ fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
 #[tokio::test(start_paused = true)]
 async fn guesses_cost_and_a_valid_key_is_not_shut_out_by_them() {
     let shared = Shared::new(GatewayConfig::default());
-    shared.auth.set_keys(vec![known(&["*"], &["infer"])]);
+    shared.auth.set_keys(vec![api_key(&["*"], &["infer"])]);
     let guess = |text: &str| shared.auth.caller(&origin(), &head(&[("x-api-key", text)]));
     let wrong = TEXT.replace("_Bw", "_Cw");
-    let refusals: Vec<_> = (0..12).map(|_| guess(&wrong).unwrap_err()).collect();
-    let (told, held): (Vec<_>, Vec<_>) =
-        refusals.iter().partition(|one| one.status == StatusCode::UNAUTHORIZED);
-    assert_eq!(told.len(), 10);
-    assert!(held.iter().all(|one| one.limit == Some("failed-keys") && one.retry_after_seconds().is_some()));
+    let rejections: Vec<_> = (0..12).map(|_| guess(&wrong).unwrap_err()).collect();
+    let (unauthorized, throttled): (Vec<_>, Vec<_>) =
+        rejections.iter().partition(|one| one.status == StatusCode::UNAUTHORIZED);
+    assert_eq!(unauthorized.len(), 10);
+    assert!(
+        throttled.iter().all(|one| one.limit == Some("failed-keys") && one.retry_after_seconds().is_some())
+    );
     assert!(guess(TEXT).is_ok());
     let elsewhere = Origin { address: IpAddr::from([10, 0, 0, 8]), ..origin() };
     let refused = shared.auth.caller(&elsewhere, &head(&[("x-api-key", "lsk_")])).unwrap_err();
-    assert_eq!(refused.message(), told[0].message(), "one text for all reasons");
+    assert_eq!(refused.message(), unauthorized[0].message(), "one text for all reasons");
 }

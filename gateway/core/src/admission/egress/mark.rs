@@ -1,7 +1,7 @@
 //! Finds `local_only` wherever a caller wrote it: in a query, or at any depth of a JSON body. Pure.
 //!
-//! Only a clear no lets a request leave. The body is not parsed, so a large one costs little, and no protocol's decoder
-//! can miss a place.
+//! If the field is present, only an explicit false lets the request leave. The body is not parsed, so a large one costs
+//! little, and no protocol's decoder can miss an occurrence.
 
 use memchr::{memchr_iter, memchr3, memrchr};
 
@@ -10,7 +10,7 @@ use crate::transport::query::query_pairs;
 /// Longest spelling of the name in JSON: ten characters, each as an escape.
 const NAME_BYTES_MAX: usize = 60;
 
-/// The beginnings of values that do not forbid leaving. An object is the schema of a tool's parameter with this name.
+/// The prefixes of values that do not forbid leaving. An object is the schema of a tool's parameter with this name.
 const ALLOWING: [&[u8]; 5] = [b"false", b"null", b"\"false\"", b"\"0\"", b"{"];
 
 /// Whether this is the name `local_only`, also as `local-only` or `localOnly`.
@@ -56,7 +56,8 @@ fn in_json(json: &[u8]) -> bool {
     })
 }
 
-/// Within a string every quote is escaped, so a text that only talks of the field does not match.
+/// Whether `json` ends with the field's name. Quotes within a string are escaped, so text that only mentions the field
+/// does not match.
 fn ends_with_name(json: &[u8]) -> bool {
     // The last letter, or the last digit of its escape.
     let [before @ .., b'y' | b'Y' | b'9', b'"'] = json else { return false };

@@ -14,7 +14,7 @@
 //! - A client within its limit is never rejected, however late or lost reports are.
 //! - While each report arrives within [`DELAY_MAX`] of the request for the one before, `n` gateways admit at most
 //!   `rate × t + n × (burst + rate × DELAY_MAX)` in any time `t`, and the excess of one large request each.
-//! - A client that was told to wait is admitted after that wait, whatever is reported meanwhile. That adds one request
+//! - A client that was given a wait is admitted after that wait, whatever is reported meanwhile. That adds one request
 //!   per gateway to the bound.
 //! - No gateway admits more than it would alone.
 

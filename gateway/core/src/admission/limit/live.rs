@@ -102,7 +102,7 @@ impl RateLimits {
         self.limits.load().report(caller.charged, limiter_of(&keys, caller), allowances);
     }
 
-    /// Returns the time after which every limit admits any request of `caller`, who has been rejected.
+    /// Returns the time after which every limit admits any request of a rejected `caller`.
     pub fn retry_after(&self, caller: &Caller) -> Duration {
         let keys = self.keys.load();
         self.limits.load().promise(caller.charged, limiter_of(&keys, caller), None, 0, None)

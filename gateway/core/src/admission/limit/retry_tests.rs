@@ -1,5 +1,5 @@
-//! A lone client that waits exactly as long as it is told, in virtual time: every limit, cost and order of charges, at one
-//! gateway and at three that share their limits.
+//! A lone client that retries exactly after the reported wait, in virtual time: every limit, cost and order of charges,
+//! at one gateway and at three that share their limits.
 
 use std::time::Instant;
 
@@ -52,7 +52,7 @@ impl Request {
         Self { protocol, bytes: rng.random_range(1..4_000), calls }
     }
 
-    /// What it costs the client's limit, the limit of bytes, and the first model's.
+    /// The request's cost to the client limit, the byte limit and the first model's limit.
     fn costs(&self) -> [f64; 3] {
         let calls = self.calls.iter().map(|(_, items)| f64::from(*items + 1)).sum();
         let inferences = self.calls.iter().filter(|(model, _)| *model == MODELS[0]).count();
@@ -86,7 +86,7 @@ impl Cluster {
         let exchanges = (0..gateways).map(|_| Exchange::new(1, now)).collect();
         let mut cluster = Self { clock, now, exchanged_at: now, client, limits, exchanges };
         cluster.exchange();
-        // Every gateway has met the client and the models, and has their quotas full again.
+        // Every gateway starts with full buckets for the client and the models.
         let calls = MODELS.map(|model| (model, 0)).to_vec();
         let first = Request { protocol: Protocol::WebSocket, bytes: 1, calls };
         (0..gateways).for_each(|at| cluster.send(at, &first).unwrap());
@@ -112,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass. Only the first and the last exchange in it take place, since the others would report nothing.
+    /// Advances the clock. Only the first and the last exchange take place, since the others would report nothing.
     fn advance(&mut self, time: Duration) {
         let until_exchange = self.exchanged_at + EXCHANGE_INTERVAL - self.now;
         for step in [time.min(until_exchange), time.saturating_sub(until_exchange)] {
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Charges a request as its protocol does. The error is the shortest wait that the client is told.
+    /// Charges a request as its protocol does. The error is the shortest wait that is reported to the client.
     fn send(&self, at: usize, request: &Request) -> Result<(), Duration> {
         let limits = &self.limits[at];
         let charge = |batch: Option<&Batch>, cost: Cost<'_>| {

@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// One that answers for itself.
+    /// Returns a client in a group of its own.
     fn alone(number: usize) -> Client {
         Client { index: number, group: number }
     }
@@ -175,7 +175,7 @@ mod tests {
         );
         assert_eq!((fill(&shares, second), shares.has_room(third)), (25, Err(Overload::Full)));
 
-        // The flood's requests end; those who wait get its places until each has its share.
+        // As the flood's requests finish, other clients get its permits until each has its share.
         for more in 0..25 {
             shares.release(flood);
             assert_eq!(shares.try_acquire(flood), Err(Overload::Share(74 - more)));
@@ -221,19 +221,19 @@ mod tests {
         ) {
             let shares = Shares::new(max);
             let mut held = HashMap::<usize, usize>::new();
-            for (client, comes) in events {
+            for (client, acquires) in events {
                 let total: usize = held.values().sum();
                 let client_held = held.get(&client).copied().unwrap_or(0);
-                if comes {
+                if acquires {
                     let active = held.len() + usize::from(client_held == 0);
                     let seen = shares.has_room(alone(client));
                     match shares.try_acquire(alone(client)) {
                         Ok(()) => *held.entry(client).or_default() += 1,
                         Err(Overload::Full) => prop_assert_eq!(total, max),
-                        Err(Overload::Share(told)) => {
-                            prop_assert_eq!(told, client_held);
+                        Err(Overload::Share(reported)) => {
+                            prop_assert_eq!(reported, client_held);
                             prop_assert!(max / active.max(2) <= client_held && max * 3 <= total * 4);
-                            prop_assert_eq!(seen, Err(Overload::Share(told)));
+                            prop_assert_eq!(seen, Err(Overload::Share(reported)));
                         }
                     }
                 } else if 0 < client_held {

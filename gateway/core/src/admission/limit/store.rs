@@ -45,7 +45,7 @@ pub(super) enum Bucket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Charge {
     pub(super) client: ClientKey,
-    /// `None` asks for governor's decision without taking any token.
+    /// The tokens to take. `None` gets governor's decision without taking any.
     pub(super) count: Option<u64>,
     /// The time to replenish what the request's earlier stages took. governor sees the bucket without it.
     pub(super) paid: Duration,
@@ -90,11 +90,12 @@ struct State {
     cluster_full_at: Nanos,
     /// For an unverified client that counts in its [`Group`]s, its address.
     address: Option<u128>,
-    /// Whether a rejected client was told a wait. The next request is checked without the reports that came since.
+    /// Whether a wait was reported to the client. Its next request is checked without the usage reports that came
+    /// since.
     is_promised: bool,
     /// Whether that wait was for one token, because the cost was unknown. The next request then needs no more.
     is_next_waived: bool,
-    /// Whether the latest request was that one.
+    /// Whether the latest request used that waiver.
     is_latest_waived: bool,
 }
 
@@ -150,7 +151,7 @@ impl BucketStore {
         });
     }
 
-    /// Records that `client` is told a wait, which is for one token only if `is_waived`.
+    /// Records that a wait is reported to `client`, which is for one token only if `is_waived`.
     pub(super) fn promise(&self, client: ClientKey, is_waived: bool) {
         self.0.update(client, |state| {
             state.promise(is_waived);
@@ -315,7 +316,7 @@ impl StateStore for BucketStore {
                 Err(rejection) => return (Err(rejection), None),
             };
             if count.is_some() {
-                // governor's time includes what was paid only up to the tokens that it was asked for.
+                // governor's time includes what was paid only up to the requested tokens.
                 state.full_at = next.max(full_at);
                 if is_first {
                     state.is_promised = false;

@@ -27,7 +27,7 @@ fn address(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// Gives names to callers, as a gateway does.
+/// Hashes unverified names, as a gateway does.
 struct Names(RandomState);
 
 impl Names {
@@ -76,7 +76,7 @@ fn what_is_larger_than_the_burst_is_let_through_once_and_paid_off() {
     assert_eq!(limiter.charge(press, 1).unwrap_err().wait, Duration::from_millis(2_501));
     clock.advance(Duration::from_millis(2_501));
     assert!(limiter.charge(press, 1).is_ok() && limiter.charge(press, 1).is_err());
-    // Not with less than the full quota, or it would never be paid.
+    // An oversized charge needs a full bucket, or the debt would never be paid off.
     clock.advance(Duration::from_millis(500));
     assert!(limiter.charge(press, 3_500).is_err());
     clock.advance(Duration::from_millis(501));
@@ -103,16 +103,16 @@ fn who_invents_names_gets_a_bounded_share_and_nobody_else_pays() {
     let names = Names::new();
     let invented = |i: u32| names.named(i.to_le_bytes(), "10.0.0.1");
     let flood = |from: u32| (from..from + 2_000).filter(|i| limiter.charge(invented(*i), 1).is_ok()).count();
-    // Each name once: so many have a quota of their own, the others share that of the address.
+    // Each name is used once. The first get their own quota, and the rest share that of the address.
     assert_eq!(flood(0), NAMES_PER_ADDRESS as usize + 5);
     assert_eq!(limiter.limiter.len(), NAMES_PER_ADDRESS as usize + 1);
     assert!(limiter.charge(nameless("10.0.0.1"), 1).is_err());
-    // Names that came before, names of other machines and keys of the cluster are served on.
+    // Earlier names, names at other machines and cluster keys are still served.
     assert!(limiter.charge(invented(0), 1).is_ok());
     assert!(limiter.charge(names.named("press", "10.0.0.2"), 1).is_ok());
     assert!(limiter.charge(ClientKey::Key([1; 8]), 1).is_ok());
 
-    // In the long run it has that many rates, however often it changes its names.
+    // In the long run the address gets one rate per bucket, however often it changes its names.
     let mut served = 0;
     for minute in 1..=10 {
         clock.advance(FORGET_EVERY);
@@ -145,7 +145,7 @@ fn an_ipv6_machine_cannot_multiply_itself_without_bound_within_its_network() {
             let address = network | u128::from(host);
             if has_names { ClientKey::Name { name: host, address } } else { ClientKey::Address(address) }
         };
-        // So many have a quota of their own, and the others share that of the network.
+        // The first clients get their own quota, and the rest share that of the network.
         assert_eq!((1..2_000).filter(|host| limiter.charge(rotated(*host), 1).is_ok()).count(), own + 1);
         assert_eq!(limiter.limiter.len(), own + 1);
         assert!(limiter.charge(nameless("fd00:1:2:4::1"), 1).is_ok(), "another network");
@@ -181,20 +181,20 @@ fn embed(limits: &Limits<FakeRelativeClock>, texts: u32) -> Result<(), (Limit, D
 fn more_texts_than_the_burst_need_a_full_quota_unless_the_wait_was_told_before_they_were_counted() {
     let (client, clock) = limiter(1, 10, 100);
     let limits = Limits { client: Some(Arc::new(client)), bytes: None, model: None };
-    let told = |seconds: u64| Err::<(), _>((Limit::Client, Duration::from_secs(seconds)));
+    let rejected_for = |seconds: u64| Err::<(), _>((Limit::Client, Duration::from_secs(seconds)));
     assert_eq!(embed(&limits, 1), Ok(()));
-    // A rejected request costs one token, which its wait includes. Coming early does not help.
-    assert_eq!([embed(&limits, 1_000), embed(&limits, 1_000)], [told(2), told(3)]);
+    // A rejected request costs one token, which its wait includes. Retrying early does not help.
+    assert_eq!([embed(&limits, 1_000), embed(&limits, 1_000)], [rejected_for(2), rejected_for(3)]);
     clock.advance(Duration::from_secs(3));
     assert_eq!(embed(&limits, 1_000), Ok(()));
 
     // Rejected at its head: a debt of 990, and one token.
-    assert_eq!(embed(&limits, 1_000), told(991));
+    assert_eq!(embed(&limits, 1_000), rejected_for(991));
     clock.advance(Duration::from_secs(991));
     assert_eq!(embed(&limits, 1_000), Ok(()));
-    // That held for one request, and all of it is paid off.
+    // The waiver applied to one request, whose whole cost is paid off.
     clock.advance(Duration::from_secs(1_000));
-    assert_eq!(embed(&limits, 1_000), told(10));
+    assert_eq!(embed(&limits, 1_000), rejected_for(10));
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn each_limit_is_asked_in_its_turn_and_says_who_it_is() {
     };
     assert_eq!(charge(press, 60, Some("weld")).0, Ok(()));
     assert_eq!(charge(press, 60, Some("weld")).0, Err(Limit::ClientBytes));
-    // Of the model's two one is left, because the second request did not get so far.
+    // One of the model's two tokens is left, because the second request was rejected before that limit.
     let (charged, left) = charge(weld, 0, Some("weld"));
     let mut headers = HeaderMap::new();
     left.write(&mut headers, true);

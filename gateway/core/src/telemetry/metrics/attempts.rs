@@ -9,7 +9,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter},
 };
 
-/// What the pools of this process have counted.
+/// The attempt counts of this process's pools.
 #[derive(Debug)]
 pub(super) struct Snapshot(pub(super) TryCounts);
 

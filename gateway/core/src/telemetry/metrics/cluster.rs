@@ -10,7 +10,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
-/// The states of members. All are there even when nobody is in them, so that a graph has no holes.
+/// The states of members. Each is exported even when its count is zero, so that graphs have no gaps.
 const STATES: [&str; 5] = ["alive", "suspect", "down", "left", "revoked"];
 
 /// Members and models at one moment.
@@ -25,7 +25,7 @@ impl Snapshot {
         Self { members: members.members, models_ready }
     }
 
-    /// Writes one value of every node. Gateways that run no models are called by nobody.
+    /// Writes one value for every node. Gateways that run no models get no calls, and are omitted.
     fn nodes(
         &self,
         encoder: &mut DescriptorEncoder<'_>,
@@ -45,7 +45,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Writes what the nodes say of their load.
+    /// Writes the load that the nodes report.
     fn loads(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let load = |row: &MemberRow| row.member.as_ref().map(|member| member.load).unwrap_or_default();
         let running = ("lineside_node_running", "Running calls on the node", MetricType::Gauge);
@@ -66,7 +66,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Writes how often each node was given no calls for a while, by reason.
+    /// Writes how often each node was ejected, by reason.
     fn ejections(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "Ejections of the node by this gateway";
         let mut family = encoder.encode_descriptor("lineside_ejections", help, None, MetricType::Counter)?;
@@ -82,20 +82,20 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Writes what does not work on which member. All that is known is there also while it works, so that an alert ends.
+    /// Writes each member's problems. Every known kind is exported even when it is zero, so that alerts resolve.
     fn problems(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "1 during a problem with authority, models, copies, brokers or jobs (replication)";
         let mut family =
             encoder.encode_descriptor("lineside_member_problem", help, None, MetricType::Gauge)?;
         for row in &self.members {
-            // What one that is gone said last is over.
+            // The last report of an absent member is stale.
             let is_present = row.state.parse().is_ok_and(Standing::is_present);
             let Some(member) = row.member.as_ref().filter(|_| is_present) else { continue };
             let id = row.node.to_string();
             for about in problem::ALL {
                 let labels = [("node", id.as_str()), ("name", row.name.as_str()), ("about", about)];
-                let is_there = i64::from(member.problems.contains_key(about));
-                ConstGauge::new(is_there).encode(family.encode_family(&labels)?)?;
+                let has_problem = i64::from(member.problems.contains_key(about));
+                ConstGauge::new(has_problem).encode(family.encode_family(&labels)?)?;
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use prometheus_client::{
 
 use super::label_value;
 
-/// Most series of diagnostics: other members choose their subjects and models. Problems come first.
+/// Maximum number of series, since other members choose the subjects and models of diagnostics. Problems come first.
 const SERIES_MAX: usize = 256;
 
 /// The diagnostics at one moment.
@@ -30,7 +30,7 @@ impl Collector for Snapshot {
         let metric = encoder.encode_descriptor("lineside_degraded", help, None, MetricType::Gauge)?;
         gauge(is_degraded.into()).encode(metric)?;
 
-        // One with a member is about a single replica of a version that serves elsewhere.
+        // A diagnostic with a member is about a single replica of a version that serves elsewhere.
         let is_missing = |one: &&ClusterDiagnostic| {
             one.member.is_none() && [subject::UNSERVED, subject::LOADING].contains(&one.about.as_str())
         };

@@ -15,7 +15,7 @@ use prometheus_client::{
 use super::CLIENT_GONE;
 use crate::endpoints::LABELS;
 
-/// The statuses that the gateway answers with, each with its label; 499 is a client that hung up.
+/// The statuses that are counted separately, each with its label; 499 is a client that disconnected.
 const STATUSES: [(u16, &str); 23] = [
     // A WebSocket was opened.
     (101, "101"),
@@ -40,7 +40,7 @@ const STATUSES: [(u16, &str); 23] = [
     (502, "502"),
     (503, "503"),
     (504, "504"),
-    // Any other: there is none today.
+    // Any other status.
     (0, "other"),
 ];
 
@@ -51,16 +51,16 @@ const BUCKETS: [f64; 15] =
 
 /// The counters of every route.
 #[derive(Debug)]
-pub(super) struct Requests(Vec<OneRoute>);
+pub(super) struct Requests(Vec<RouteCounters>);
 
 impl Default for Requests {
     fn default() -> Self {
-        Self(LABELS.iter().map(|_| OneRoute::default()).collect())
+        Self(LABELS.iter().map(|_| RouteCounters::default()).collect())
     }
 }
 
 #[derive(Debug, Default)]
-struct OneRoute {
+struct RouteCounters {
     by_status: [AtomicU64; STATUSES.len()],
     by_duration: [AtomicU64; BUCKETS.len()],
     nanoseconds: AtomicU64,
@@ -80,7 +80,7 @@ impl Requests {
         route.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
-    fn routes(&self) -> impl Iterator<Item = (&'static str, &OneRoute)> {
+    fn routes(&self) -> impl Iterator<Item = (&'static str, &RouteCounters)> {
         LABELS.iter().copied().zip(&self.0)
     }
 }

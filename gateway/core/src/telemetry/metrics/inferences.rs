@@ -1,7 +1,7 @@
-//! Inferences by model: what became of them, how many are on their way, and what their nodes said of them.
+//! Inferences by model: their results, the number in flight, and the times that their nodes report.
 //!
-//! All of it is the gateway's own knowledge: every response says how long it waited and ran, and how many rows ran with it.
-//! What the models have done for all gateways together is in their statistics.
+//! These metrics cover only this gateway: every response reports its queue time, run time and batch size. The totals of
+//! all gateways are in the models' statistics.
 
 use std::{
     collections::BTreeMap,
@@ -26,14 +26,14 @@ use crate::errors::status;
 /// Models that are counted under their own name; further ones count as [`OTHER`]. Far beyond a line's models.
 pub(super) const MODELS_MAX: usize = 1_000;
 
-/// The name of models that the cluster does not have, or that are too many.
+/// The label for models that the cluster does not have, or that exceed [`MODELS_MAX`].
 const OTHER: &str = "unknown";
 
-/// Times of a model that are told in seconds.
-type Seconds = (&'static str, &'static str, fn(&OneModel) -> &AtomicU64);
+/// The name, help text and counter of a per-model time that is exported in seconds.
+type Seconds = (&'static str, &'static str, fn(&ModelCounters) -> &AtomicU64);
 
 const SECONDS: [Seconds; 3] = [
-    ("lineside_infer_seconds", "Total latency of inferences", |model| &model.whole_us),
+    ("lineside_infer_seconds", "Total latency of inferences", |model| &model.total_us),
     ("lineside_infer_queue_seconds", "Total time in node queues", |model| &model.queue_us),
     ("lineside_infer_run_seconds", "Total time running on nodes", |model| &model.run_us),
 ];
@@ -41,14 +41,13 @@ const SECONDS: [Seconds; 3] = [
 /// How an inference ended.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<'a> {
-    /// With a response, so long after it began here.
+    /// A response, with its latency at the gateway.
     Answered(&'a RunReport, Duration),
-    /// With a fault, after so many attempts.
+    /// A fault, with the number of attempts.
     Failed(FaultCode, u8),
 }
 
 impl Outcome<'_> {
-    /// Tries that it took.
     pub(super) const fn attempts(self) -> u8 {
         match self {
             Self::Answered(report, _) => report.attempts,
@@ -57,54 +56,54 @@ impl Outcome<'_> {
     }
 }
 
-/// Where a time belongs among the counted ones: four steps to each doubling, from 64 µs to a minute and more.
+/// A latency histogram with four buckets per doubling, from 64 µs to over a minute.
 #[derive(Debug)]
-struct Times([AtomicU32; STEPS]);
+struct LatencyHistogram([AtomicU32; STEPS]);
 
-/// Steps of [`Times`].
+/// The number of buckets in a latency histogram.
 pub const STEPS: usize = 84;
 
-/// The shortest time that is told from shorter ones, as a power of two of microseconds.
-const SHORTEST: u32 = 6;
+/// The base-2 logarithm of the histogram's lower bound, in microseconds.
+const LATENCY_LOG2_MIN: u32 = 6;
 
-impl Default for Times {
+impl Default for LatencyHistogram {
     fn default() -> Self {
         Self([const { AtomicU32::new(0) }; STEPS])
     }
 }
 
-impl Times {
+impl LatencyHistogram {
     fn count(&self, us: u64) {
         self.0[step(us)].fetch_add(1, Relaxed);
     }
 }
 
 fn step(us: u64) -> usize {
-    let us = us.max(1 << SHORTEST);
+    let us = us.max(1 << LATENCY_LOG2_MIN);
     let doubling = us.ilog2();
     let quarter = (us >> (doubling - 2)) & 3;
-    let step = u64::from(doubling - SHORTEST) * 4 + quarter;
+    let step = u64::from(doubling - LATENCY_LOG2_MIN) * 4 + quarter;
     usize::try_from(step).unwrap_or(usize::MAX).min(STEPS - 1)
 }
 
-/// The longest time that a step stands for, in microseconds.
+/// Returns the upper bound of a histogram bucket, in microseconds.
 pub const fn longest(step: usize) -> u64 {
-    (5 + step as u64 % 4) << (step as u64 / 4 + SHORTEST as u64 - 2)
+    (5 + step as u64 % 4) << (step as u64 / 4 + LATENCY_LOG2_MIN as u64 - 2)
 }
 
-/// Most words of verdicts that are counted for one model: it has two, and a few more once its settings change.
+/// Maximum number of distinct verdicts that are counted per model. It has two, and a few more once its settings change.
 const VERDICTS_MAX: usize = 8;
 
-/// Most pairs of version and verdict that are exported for one model; the oldest pair makes room for a new one.
+/// Maximum number of exported pairs of version and verdict per model. A further pair evicts the oldest.
 pub(super) const VERDICT_SERIES_MAX: usize = 32;
 
-/// What a model has done since the start. Counters wrap: only their differences mean something.
+/// A model's totals since the start. The counters wrap, so only their differences are meaningful.
 #[derive(Clone, Debug)]
 pub struct Totals {
     pub calls: u32,
-    /// Those that failed, but for those whose callers were wrong.
+    /// Failed calls, excluding client errors.
     pub failed: u32,
-    /// Answers by the step of their time.
+    /// Responses by latency bucket.
     pub times: [u32; STEPS],
     pub verdicts: Vec<(String, u32)>,
 }
@@ -117,29 +116,29 @@ impl Default for Totals {
 
 /// The counters of one model.
 #[derive(Debug, Default)]
-struct OneModel {
+struct ModelCounters {
     results: Results,
-    times: Times,
+    times: LatencyHistogram,
     verdicts: Mutex<Vec<(String, u32)>>,
     /// Verdicts by version and label value, oldest first.
     verdict_series: Mutex<Vec<(ModelVersion, String, u64)>>,
     pending: AtomicU64,
-    /// Of answers, in microseconds: from the call to its response, in the node's queue, in the run.
-    whole_us: AtomicU64,
+    /// Sums over all responses, in microseconds: total latency, queue time and run time.
+    total_us: AtomicU64,
     queue_us: AtomicU64,
     run_us: AtomicU64,
     rows: AtomicU64,
 }
 
-impl OneModel {
+impl ModelCounters {
     fn count(&self, outcome: Outcome<'_>) {
         match outcome {
-            Outcome::Answered(report, whole) => {
+            Outcome::Answered(report, total) => {
                 self.results.count(None);
                 // Each wraps after half a million years of waiting.
-                let whole = u64::try_from(whole.as_micros()).unwrap_or(u64::MAX);
-                self.times.count(whole);
-                self.whole_us.fetch_add(whole, Relaxed);
+                let total = u64::try_from(total.as_micros()).unwrap_or(u64::MAX);
+                self.times.count(total);
+                self.total_us.fetch_add(total, Relaxed);
                 self.queue_us.fetch_add(report.queue_us, Relaxed);
                 self.run_us.fetch_add(report.run_us, Relaxed);
                 self.rows.fetch_add(report.batch.into(), Relaxed);
@@ -162,12 +161,12 @@ impl OneModel {
 
     fn totals(&self) -> Totals {
         let of = |count: &AtomicU64| count.load(Relaxed) as u32;
-        let [answered, faults @ ..] = &self.results.0;
-        let is_ours = |code: &FaultCode| status(*code).is_server_error();
-        let ours = FaultCode::ALL.iter().zip(faults).filter(|(code, _)| is_ours(code));
-        let failed = ours.fold(0_u32, |sum, (_, count)| sum.wrapping_add(of(count)));
+        let [succeeded, faults @ ..] = &self.results.0;
+        let is_server_fault = |code: &FaultCode| status(*code).is_server_error();
+        let server_faults = FaultCode::ALL.iter().zip(faults).filter(|(code, _)| is_server_fault(code));
+        let failed = server_faults.fold(0_u32, |sum, (_, count)| sum.wrapping_add(of(count)));
         Totals {
-            calls: of(answered).wrapping_add(failed),
+            calls: of(succeeded).wrapping_add(failed),
             failed,
             times: self.times.0.each_ref().map(|count| count.load(Relaxed)),
             verdicts: self.verdicts.lock().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -177,7 +176,7 @@ impl OneModel {
 
 /// Counts one inference as pending until dropped, however it ends.
 #[derive(Debug)]
-pub struct Pending(Option<Arc<OneModel>>);
+pub struct Pending(Option<Arc<ModelCounters>>);
 
 impl Drop for Pending {
     fn drop(&mut self) {
@@ -213,12 +212,12 @@ impl Results {
 /// The counters of every model. Among a few names, a search is cheaper than a hash.
 #[derive(Debug, Default)]
 pub(super) struct Inferences {
-    known: RwLock<BTreeMap<ModelName, Arc<OneModel>>>,
-    unknown: OneModel,
+    known: RwLock<BTreeMap<ModelName, Arc<ModelCounters>>>,
+    unknown: ModelCounters,
 }
 
 impl Inferences {
-    /// Counts one that begins. Of a model that never answered yet, it is not counted: its name may be an outsider's.
+    /// Counts an inference as pending, unless its model has no counters yet: a client may have invented the name.
     pub(super) fn begin(&self, model: &ModelName) -> Pending {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner).get(model).cloned();
         if let Some(model) = &known {
@@ -242,7 +241,7 @@ impl Inferences {
 }
 
 impl Inferences {
-    /// Counts a verdict of a model that has answered.
+    /// Counts a verdict of a model that has responded.
     pub(super) fn judge(&self, model: &ModelName, version: ModelVersion, word: &str) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let Some(model) = known.get(model) else { return };
@@ -255,7 +254,7 @@ impl Inferences {
         }
     }
 
-    /// What each model has done so far.
+    /// Returns each model's totals since the start.
     pub(super) fn totals(&self) -> Vec<(ModelName, Totals)> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.iter().map(|(name, model)| (name.clone(), model.totals())).collect()
@@ -322,8 +321,8 @@ mod tests {
     #[test]
     fn a_time_is_told_at_most_a_quarter_too_long() {
         for us in (64..5_000).chain([1_000_000, 59_000_000]) {
-            let told = longest(step(us));
-            assert!(us < told && told <= us + us / 4 + 1, "{us} is told as {told}");
+            let bound = longest(step(us));
+            assert!(us < bound && bound <= us + us / 4 + 1, "{us} is told as {bound}");
         }
         assert_eq!((step(0), step(u64::MAX)), (0, STEPS - 1));
         assert!(60_000_000 < longest(STEPS - 1));

@@ -15,7 +15,7 @@ use super::label_value;
 
 type ByNode<M> = Family<[(&'static str, String); 2], M>;
 
-/// Adds the used part of the memory budget to one scrape.
+/// Adds the usage of the memory budget to one scrape.
 pub fn register_bodies(registry: &mut Registry, bytes: usize) {
     registry.register(
         "lineside_http_body_bytes",

@@ -10,7 +10,6 @@ use prometheus_client::{
 
 use crate::cluster::MembershipReport;
 
-/// What the process said of itself.
 #[derive(Debug)]
 pub(super) struct Snapshot(pub(super) MembershipReport);
 

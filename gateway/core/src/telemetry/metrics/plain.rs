@@ -1,4 +1,4 @@
-//! The same text in Prometheus' older form, 0.0.4, for programs that read no other: promtool, Telegraf. Pure.
+//! Converts metrics to the Prometheus text format 0.0.4, for programs that read no other: promtool, Telegraf. Pure.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -6,10 +6,10 @@ use http::{HeaderMap, header};
 
 use crate::transport::compression::thousandths;
 
-/// Its media type.
+/// The media type of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Whether a client likes that form better than OpenMetrics, which everybody gets who says nothing.
+/// Whether a client prefers the Prometheus text format to OpenMetrics, which is the default.
 pub fn wants_plain(headers: &HeaderMap) -> bool {
     let mut plain = 0;
     let mut open = 0;
@@ -29,8 +29,8 @@ pub fn wants_plain(headers: &HeaderMap) -> bool {
     open < plain
 }
 
-/// A text of OpenMetrics in the older form: a counter is called there as its samples are, and there are no units and no
-/// end.
+/// Converts OpenMetrics to the Prometheus text format, in which a counter has the name of its samples, and there are no
+/// `UNIT` or `EOF` lines.
 pub fn plain(text: &str) -> String {
     let of = |line: &'_ str, kind: &str| line.strip_prefix("# TYPE ")?.strip_suffix(kind).map(str::to_owned);
     let counters: BTreeSet<_> = text.lines().filter_map(|line| of(line, " counter")).collect();

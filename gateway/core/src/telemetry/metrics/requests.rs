@@ -25,7 +25,8 @@ pub struct RequestCounts {
     pub route: &'static str,
     /// Requests that succeeded.
     pub succeeded: u64,
-    /// Requests that were rejected or failed. Those denied for their key or rate say nothing about the model, and are left out.
+    /// Requests that were rejected or failed. Those denied for their key or rate are unrelated to the model, and are
+    /// excluded.
     pub unsuccessful: u64,
     /// The HTTP status of the last unsuccessful request.
     pub last_status: u16,
@@ -69,7 +70,7 @@ impl RouteCounters {
 }
 
 impl ModelRequests {
-    /// Counts a response. `exists` is asked before a name is counted for the first time: any client can make names up.
+    /// Counts a response. `exists` is checked before a name is first counted, since clients can invent names.
     pub(super) fn count(&self, model: &str, route: &'static str, status: u16, exists: impl FnOnce() -> bool) {
         let models = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let routes = models.get(model);

@@ -16,53 +16,53 @@ use crate::{
     telemetry::metrics::CLIENT_GONE,
 };
 
-/// The length to which an error's message is cut. A model's own error can have any.
+/// The length to which an error message is truncated. A model's own error can have any length.
 const MESSAGE_CHARS_MAX: usize = 1000;
 
-/// The classes of requests that are kept apart.
+/// The class of a request. Each class has its own list of recent requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum RequestKind {
-    /// It succeeded at the first attempt.
+    /// The request succeeded at the first attempt.
     #[default]
     Ok,
-    /// It succeeded, but took much longer than its model's other requests.
+    /// The request succeeded, but took much longer than its model's other requests.
     Slow,
-    /// It succeeded after a failed attempt.
+    /// The request succeeded after a failed attempt.
     Retried,
     /// The cluster failed, or the client stopped waiting.
     Failed,
-    /// It was invalid, not allowed, or beyond a limit.
+    /// The request was invalid, not allowed, or beyond a limit.
     Rejected,
 }
 
 impl RequestKind {
     /// Classifies a request by itself. Only a comparison with others can make it [`Self::Slow`].
     #[inline]
-    pub(crate) fn of(ended: &RequestOutcome<'_>, flight: Option<&Flight>) -> Self {
+    pub(crate) fn of(outcome: &RequestOutcome<'_>, flight: Option<&Flight>) -> Self {
         let is_retried = |flight: &Flight| flight.attempts > 1 || flight.failed_attempts.is_some();
-        match ended.status {
+        match outcome.status {
             ..400 if flight.is_some_and(is_retried) => Self::Retried,
             ..400 => Self::Ok,
             400..CLIENT_GONE => Self::Rejected,
-            _ if ended.code == Some(FaultCode::Busy.name()) => Self::Rejected,
+            _ if outcome.code == Some(FaultCode::Busy.name()) => Self::Rejected,
             _ => Self::Failed,
         }
     }
 }
 
-/// Who sent a request. It holds no secret.
+/// The client that sent a request. Contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct RequestClient {
-    /// The name of its API key or its certificate.
+    /// The name of the client's API key or certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The id of that key, or of the certificate's holder.
+    /// The id of the API key, or of the certificate's holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Its IP address; behind a trusted proxy, the one that the proxy names.
+    /// The client's IP address. Behind a trusted proxy, the address that the proxy forwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub address: Option<IpAddr>,
@@ -87,17 +87,17 @@ impl RequestClient {
     }
 }
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct RequestRecord {
-    /// Greater than that of every request before it, over a restart, too.
+    /// A sequence number that increases with every request, even across restarts.
     pub number: u64,
-    /// Its `X-Request-Id`; behind it the id of the message, where one connection has many.
+    /// The request's `X-Request-Id`, followed by the message's id on a connection that carries many.
     pub id: String,
-    /// When it was answered, in milliseconds since 1970.
+    /// When the request finished, in milliseconds since 1970.
     pub at: u64,
-    /// What was asked for, as the metrics name it.
+    /// The request's route, as the metrics name it.
     pub route: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
@@ -106,14 +106,14 @@ pub struct RequestRecord {
     /// The name of the node that responded, or of the last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// Shown to the client itself, and to callers with `requests.get`.
+    /// The request's client. Shown to that client, and to callers with `requests.get`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<RequestClient>,
     pub kind: RequestKind,
-    /// The rate limit that rejected it.
+    /// The rate limit that rejected the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<&'static str>,
-    /// Who answered, if the model has a route.
+    /// The source of the response, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
     /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
@@ -132,21 +132,21 @@ pub struct RequestRecord {
     pub status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<&'static str>,
-    /// Why it failed. It may repeat what was sent, so not everybody sees it.
+    /// The error message. It may quote the request, so it is not shown to every caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Whether its picture is there.
+    /// Whether the request's image is stored.
     pub kept: bool,
 }
 
 impl RequestRecord {
-    /// A request that was answered now, by its id, its route and its arrival.
+    /// Creates the record of a request that has just finished.
     pub fn new(
         now_ms: u64,
         (id, route, arrived): (String, &'static str, Instant),
         model: Option<String>,
         flight: Option<&Flight>,
-        ended: &RequestOutcome<'_>,
+        outcome: &RequestOutcome<'_>,
     ) -> Self {
         Self {
             id,
@@ -160,10 +160,10 @@ impl RequestRecord {
             queue_us: flight.map_or(0, |flight| flight.queue_us),
             run_us: flight.map_or(0, |flight| flight.run_us),
             total_us: u64::try_from(arrived.elapsed().as_micros()).unwrap_or(u64::MAX),
-            status: ended.status,
-            code: ended.code,
-            message: ended.message.map(|message| message.chars().take(MESSAGE_CHARS_MAX).collect()),
-            kind: RequestKind::of(ended, flight),
+            status: outcome.status,
+            code: outcome.code,
+            message: outcome.message.map(|message| message.chars().take(MESSAGE_CHARS_MAX).collect()),
+            kind: RequestKind::of(outcome, flight),
             failed_attempts: flight.and_then(|flight| flight.failed_attempts.clone()),
             link_us: flight.map_or(0, |flight| flight.link_us),
             transfer_us: flight.map_or(0, |flight| flight.transfer_us),
@@ -172,7 +172,7 @@ impl RequestRecord {
     }
 }
 
-/// What became of a request, in the words of HTTP whatever its protocol.
+/// The outcome of a request in HTTP terms, whatever its protocol.
 pub struct RequestOutcome<'a> {
     pub status: u16,
     pub code: Option<&'static str>,

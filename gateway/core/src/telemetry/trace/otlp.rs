@@ -1,6 +1,6 @@
 //! Sends spans to a collector: OTLP over HTTP, as Protocol Buffers.
 //!
-//! The messages are the parts of `opentelemetry/proto/trace/v1/trace.proto` that are sent here.
+//! The messages are the subset of `opentelemetry/proto/trace/v1/trace.proto` that the gateway sends.
 
 use std::{
     collections::BTreeMap,
@@ -22,13 +22,13 @@ use tokio::{sync::mpsc, time::sleep};
 use super::{Attribute, Kind, QUEUE_MAX, Span, Tracer};
 use crate::{cluster::Cluster, config::GatewayConfig};
 
-/// How long spans are collected for one request.
-const EVERY: Duration = Duration::from_secs(1);
+/// How long spans are batched for one export.
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the collector may take. Meanwhile the queue fills, and then drops.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// How long the collector may take. Meanwhile the queue fills, and then drops spans.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pauses before a failed export is sent again. Meanwhile the queue fills, so they are few and short.
+/// The delays before a failed export is retried. Meanwhile the queue fills, so they are few and short.
 const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 
 /// Longest `Retry-After` that is waited for.
@@ -37,22 +37,22 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Longest file of headers, in bytes.
 const HEADERS_BYTES_MAX: u64 = 16 << 10;
 
-/// Where a collector takes traces, below its address.
+/// The path for traces, relative to the collector's URL.
 const PATH: &str = "/v1/traces";
 
-/// Sends the spans of all shards. Never ends.
+/// Exports the spans of all shards. Never completes.
 pub fn run<'a>(tracer: &'a Tracer, cluster: &'a dyn Cluster) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let Some(mut spans) = tracer.take() else { return std::future::pending().await };
         let (client, files) = (HttpClient::default(), FileWorker::default());
-        let mut was_taken = true;
+        let mut was_accepted = true;
         loop {
             let mut batch = Vec::new();
             if spans.recv_many(&mut batch, 1).await == 0 {
                 return;
             }
-            sleep(EVERY).await;
-            spans_ready(&mut spans, &mut batch);
+            sleep(BATCH_INTERVAL).await;
+            drain_queue(&mut spans, &mut batch);
             let config = Arc::clone(&tracer.config.get());
             let Some(collector) = &config.traces else { continue };
             let count = batch.len() as u64;
@@ -60,17 +60,17 @@ pub fn run<'a>(tracer: &'a Tracer, cluster: &'a dyn Cluster) -> BoxFuture<'a, ()
             let sent = export(&client, &files, &config, collector, request.encode_to_vec().into()).await;
             if let Err(reason) = &sent {
                 tracer.dropped.inc_by(count);
-                if was_taken {
+                if was_accepted {
                     tracing::warn!(%collector, reason, "the trace collector does not accept spans: they are \
                         dropped");
                 }
             }
-            was_taken = sent.is_ok();
+            was_accepted = sent.is_ok();
         }
     })
 }
 
-fn spans_ready(spans: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
+fn drain_queue(spans: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     while batch.len() < QUEUE_MAX
         && let Ok(span) = spans.try_recv()
     {
@@ -78,7 +78,7 @@ fn spans_ready(spans: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     }
 }
 
-/// Sends one batch, and again after the failures that the OTLP specification calls retryable.
+/// Exports one batch, and retries the failures that the OTLP specification calls retryable.
 async fn export(
     client: &HttpClient,
     files: &FileWorker,
@@ -97,7 +97,7 @@ async fn export(
     };
     let mut pauses = RETRY_AFTER.into_iter();
     loop {
-        let request = client.post(url.clone(), options)?.timeout(ANSWER_WITHIN).headers(headers.clone());
+        let request = client.post(url.clone(), options)?.timeout(EXPORT_TIMEOUT).headers(headers.clone());
         let request = request.header(header::CONTENT_TYPE, "application/x-protobuf").body(body.clone());
         let (reason, retry_after) = match lineside_http::send(request).await {
             Ok(response) if response.status().is_success() => return Ok(()),
@@ -126,7 +126,7 @@ fn read_headers(file: &Path) -> Result<HeaderMap, String> {
         let (name, value) = line.split_once(':')?;
         Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
     };
-    // The line itself is not repeated: it holds a secret.
+    // The error does not quote the line, which holds a secret.
     lines
         .map(|(at, line)| {
             header(line).ok_or_else(|| failed(&format!("line {} is not `Name: value`", at + 1)))
@@ -212,17 +212,17 @@ enum Value {
     Number(i64),
 }
 
-/// The code of a status that is an error.
+/// The span status code for an error.
 const ERROR: i32 = 2;
 
 impl ExportRequest {
-    /// The spans by the process that they were in: collectors show each as a service of its own.
+    /// Groups the spans by process, which collectors show as separate services.
     fn of(spans: Vec<Span>, gateway: NodeId) -> Self {
-        let mut by_place: BTreeMap<Option<NodeId>, Vec<SpanMessage>> = BTreeMap::new();
+        let mut by_process: BTreeMap<Option<NodeId>, Vec<SpanMessage>> = BTreeMap::new();
         for span in spans {
-            by_place.entry(span.at).or_default().push(span.into());
+            by_process.entry(span.at).or_default().push(span.into());
         }
-        let resources = by_place.into_iter().map(|(node, spans)| {
+        let resources = by_process.into_iter().map(|(node, spans)| {
             let service = if node.is_some() { "lineside-node" } else { "lineside-gateway" };
             let attributes = vec![
                 text("service.name", service.to_owned()),

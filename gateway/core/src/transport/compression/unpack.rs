@@ -15,53 +15,53 @@ use crate::{
     },
 };
 
-/// What is unpacked in one go, in bytes.
+/// Bytes that are decompressed in one step.
 const STEP_BYTES: usize = 32 << 10;
 
-/// What is unpacked before other connections get their turn, in bytes: about a millisecond's worth.
-const TURN_BYTES: usize = 8 * STEP_BYTES;
+/// Bytes that are decompressed before yielding to other connections: about a millisecond's worth.
+const YIELD_BYTES: usize = 8 * STEP_BYTES;
 
-/// Most gzip files in a row: those who pack in blocks make one of every 64 KB. An empty one is twenty bytes, and costs as
+/// Maximum number of gzip members. Block compressors write one per 64 KB. An empty one is twenty bytes, and costs as
 /// much as a small request.
-const FILES_MAX: usize = 4096;
+const MEMBERS_MAX: usize = 4096;
 
-/// What unpacking itself holds: the window of deflate, its tables, and a step.
-const UNPACKER_BYTES: usize = 96 << 10;
+/// The decompressor's own memory: the deflate window, its tables, and one step.
+const DECOMPRESSOR_BYTES: usize = 96 << 10;
 
-/// Reads a whole body that is packed, as it was before.
+/// Reads and decompresses a whole body.
 ///
 /// # Errors
-/// As for one that is not; and when it is not what it claims to be.
+/// Those for an uncompressed body, or the body is not valid in its encoding.
 pub(crate) async fn collect(
     body: &mut InBody,
     encoding: Encoding,
     limits: BodyLimits,
     upload: &mut Upload,
-    room: &Arc<MemoryBudget>,
+    budget: &Arc<MemoryBudget>,
 ) -> Result<(Bytes, Reservation), Rejection> {
-    let _own = room.reserve(UNPACKER_BYTES)?;
-    let mut reserved = room.reserve(0)?;
+    let _decompressor_memory = budget.reserve(DECOMPRESSOR_BYTES)?;
+    let mut reserved = budget.reserve(0)?;
     let mut bytes = BytesMut::new();
-    let mut unpacker = Unpacker::new(encoding);
-    let mut in_turn = 0;
-    let mut take = |unpacked: &[u8], reserved: &mut Reservation| {
-        if limits.bytes_max < bytes.len() + unpacked.len() {
+    let mut decompressor = Decompressor::new(encoding);
+    let mut since_yield = 0;
+    let mut take = |decompressed: &[u8], reserved: &mut Reservation| {
+        if limits.bytes_max < bytes.len() + decompressed.len() {
             return Err(too_long(limits.bytes_max));
         }
-        reserved.grow(unpacked.len())?;
-        bytes.extend_from_slice(unpacked);
+        reserved.grow(decompressed.len())?;
+        bytes.extend_from_slice(decompressed);
         Ok(())
     };
     while let Some(piece) = next(body, limits.after(upload)).await? {
         upload.on_bytes(piece.len(), Instant::now());
         let mut left = &piece[..];
         while !left.is_empty() {
-            let (read, unpacked) = unpacker.step(left)?;
+            let (read, decompressed) = decompressor.step(left)?;
             left = &left[read..];
-            take(unpacked, &mut reserved)?;
-            in_turn += unpacked.len() + read;
-            if in_turn > TURN_BYTES {
-                in_turn = 0;
+            take(decompressed, &mut reserved)?;
+            since_yield += decompressed.len() + read;
+            if since_yield > YIELD_BYTES {
+                since_yield = 0;
                 tokio::task::yield_now().await;
                 if limits.after(upload).deadline <= Instant::now() {
                     let text = "the request timed out while its body was decompressed";
@@ -70,49 +70,48 @@ pub(crate) async fn collect(
             }
         }
     }
-    take(unpacker.finish()?, &mut reserved)?;
+    take(decompressor.finish()?, &mut reserved)?;
     Ok((bytes.freeze(), reserved))
 }
 
-/// Why a body cannot be unpacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Broken {
+enum DecodeError {
     Damaged,
-    CutOff,
-    TooMuch,
-    TooManyFiles,
+    Truncated,
+    TrailingData,
+    TooManyMembers,
 }
 
-impl From<Broken> for Rejection {
-    fn from(broken: Broken) -> Self {
-        Self::bad_request(match broken {
-            Broken::Damaged => {
+impl From<DecodeError> for Rejection {
+    fn from(error: DecodeError) -> Self {
+        Self::bad_request(match error {
+            DecodeError::Damaged => {
                 "the request body is not compressed as its Content-Encoding says, or is damaged"
             }
-            Broken::CutOff => "the compressed request body is truncated or damaged",
-            Broken::TooMuch => "there is trailing data after the compressed request body",
-            Broken::TooManyFiles => {
+            DecodeError::Truncated => "the compressed request body is truncated or damaged",
+            DecodeError::TrailingData => "there is trailing data after the compressed request body",
+            DecodeError::TooManyMembers => {
                 "the compressed request body has too many gzip members: compress it as one"
             }
         })
     }
 }
 
-/// Takes packed bytes in pieces of any size, and gives out what they were, a step at a time. Pure.
-struct Unpacker {
-    form: Form,
+/// Decompresses input of any piece size, one step at a time. Pure.
+struct Decompressor {
+    format: Format,
     step: Vec<u8>,
 }
 
-enum Form {
-    /// Boxed: its state is large.
+enum Format {
+    /// The decoder is boxed, because its state is large.
     Gzip {
         decoder: Box<GzDecoder<Vec<u8>>>,
         fed: bool,
-        /// Those that were whole before this one.
-        files: usize,
+        /// The number of completed gzip members.
+        members: usize,
     },
-    /// Deflate of which too little has come to say whether it has zlib's head: its first byte, once there.
+    /// Deflate with too little input to detect a zlib header. Holds the first byte, once that has arrived.
     Undecided(Option<u8>),
     Deflate {
         decoder: Decompress,
@@ -120,103 +119,104 @@ enum Form {
     },
 }
 
-impl Unpacker {
+impl Decompressor {
     fn new(encoding: Encoding) -> Self {
-        let form = match encoding {
+        let format = match encoding {
             Encoding::Gzip => {
-                Form::Gzip { decoder: Box::new(GzDecoder::new(Vec::new())), fed: false, files: 0 }
+                Format::Gzip { decoder: Box::new(GzDecoder::new(Vec::new())), fed: false, members: 0 }
             }
-            Encoding::Deflate => Form::Undecided(None),
+            Encoding::Deflate => Format::Undecided(None),
         };
-        Self { form, step: vec![0; STEP_BYTES] }
+        Self { format, step: vec![0; STEP_BYTES] }
     }
 
-    /// Takes some of `packed`, which is not empty, and gives how much it took and what came of it: at most about two
-    /// steps. Of several gzip files in a row each is unpacked, as gzip does it.
-    fn step(&mut self, packed: &[u8]) -> Result<(usize, &[u8]), Broken> {
-        if let Form::Undecided(first) = &mut self.form {
+    /// Consumes some of `compressed`, which is not empty. Returns the number of bytes consumed and the output, at most
+    /// about two steps. Concatenated members are all decompressed, as in gzip.
+    fn step(&mut self, compressed: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
+        if let Format::Undecided(first) = &mut self.format {
             let Some(first) = *first else {
-                *first = packed.first().copied();
+                *first = compressed.first().copied();
                 return Ok((1, &[]));
             };
-            let mut decoder = Decompress::new(packed.first().is_some_and(|second| is_zlib(first, *second)));
+            let mut decoder =
+                Decompress::new(compressed.first().is_some_and(|second| is_zlib(first, *second)));
             let fed = decoder.decompress(&[first], &mut self.step, FlushDecompress::None);
-            // One byte is never a whole stream, and makes nothing.
-            fed.map_err(|_| Broken::Damaged)?;
+            // One byte is never a whole stream, and produces no output.
+            fed.map_err(|_| DecodeError::Damaged)?;
             if decoder.total_in() != 1 || decoder.total_out() != 0 {
-                return Err(Broken::Damaged);
+                return Err(DecodeError::Damaged);
             }
-            self.form = Form::Deflate { decoder, ended: false };
+            self.format = Format::Deflate { decoder, ended: false };
         }
-        match &mut self.form {
-            Form::Undecided(_) => Err(Broken::Damaged),
-            Form::Gzip { decoder, fed, files } => {
+        match &mut self.format {
+            Format::Undecided(_) => Err(DecodeError::Damaged),
+            Format::Gzip { decoder, fed, members } => {
                 *fed = true;
                 decoder.get_mut().clear();
-                let mut read = decoder.write(packed).map_err(|_| Broken::Damaged)?;
+                let mut read = decoder.write(compressed).map_err(|_| DecodeError::Damaged)?;
                 if read == 0 {
-                    // The file is whole. What follows must be another one.
-                    *files += 1;
-                    if *files >= FILES_MAX {
-                        return Err(Broken::TooManyFiles);
+                    // The member is complete, so any further data must be another member.
+                    *members += 1;
+                    if *members >= MEMBERS_MAX {
+                        return Err(DecodeError::TooManyMembers);
                     }
-                    decoder.try_finish().map_err(|_| Broken::Damaged)?;
+                    decoder.try_finish().map_err(|_| DecodeError::Damaged)?;
                     self.step.clear();
                     self.step.append(decoder.get_mut());
                     **decoder = GzDecoder::new(Vec::new());
-                    read = decoder.write(packed).map_err(|_| Broken::TooMuch)?;
+                    read = decoder.write(compressed).map_err(|_| DecodeError::TrailingData)?;
                     return Ok((read, &self.step));
                 }
                 Ok((read, decoder.get_ref()))
             }
-            Form::Deflate { ended: true, .. } => Err(Broken::TooMuch),
-            Form::Deflate { decoder, ended } => {
+            Format::Deflate { ended: true, .. } => Err(DecodeError::TrailingData),
+            Format::Deflate { decoder, ended } => {
                 let read = decoder.total_in();
-                let made = decoder.total_out();
-                let status = decoder.decompress(packed, &mut self.step, FlushDecompress::None);
-                let status = status.map_err(|_| Broken::Damaged)?;
+                let produced = decoder.total_out();
+                let status = decoder.decompress(compressed, &mut self.step, FlushDecompress::None);
+                let status = status.map_err(|_| DecodeError::Damaged)?;
                 *ended = status == Status::StreamEnd;
                 let read = decoder.total_in() - read;
-                let made = decoder.total_out() - made;
-                if read == 0 && made == 0 && !*ended {
-                    return Err(Broken::Damaged);
+                let produced = decoder.total_out() - produced;
+                if read == 0 && produced == 0 && !*ended {
+                    return Err(DecodeError::Damaged);
                 }
                 // Both are at most the length of a slice.
-                Ok((read as usize, &self.step[..made as usize]))
+                Ok((read as usize, &self.step[..produced as usize]))
             }
         }
     }
 
-    /// The end of the body has come: gives what was still to come out.
-    fn finish(&mut self) -> Result<&[u8], Broken> {
-        match &mut self.form {
-            // Nothing at all is what many clients send where there is nothing to say.
-            Form::Gzip { fed: false, .. } | Form::Undecided(None) => Ok(&[]),
-            Form::Gzip { decoder, .. } => {
+    /// Returns the remaining output at the end of the body.
+    fn finish(&mut self) -> Result<&[u8], DecodeError> {
+        match &mut self.format {
+            // Many clients send no bytes at all for an empty body.
+            Format::Gzip { fed: false, .. } | Format::Undecided(None) => Ok(&[]),
+            Format::Gzip { decoder, .. } => {
                 decoder.get_mut().clear();
-                decoder.try_finish().map_err(|_| Broken::CutOff)?;
+                decoder.try_finish().map_err(|_| DecodeError::Truncated)?;
                 Ok(decoder.get_ref())
             }
-            Form::Undecided(Some(_)) => Err(Broken::CutOff),
-            Form::Deflate { decoder, ended } => {
-                let made = decoder.total_out();
+            Format::Undecided(Some(_)) => Err(DecodeError::Truncated),
+            Format::Deflate { decoder, ended } => {
+                let produced = decoder.total_out();
                 while !*ended {
                     let before = decoder.total_out();
-                    let step = self.step.get_mut((before - made) as usize..).unwrap_or_default();
+                    let step = self.step.get_mut((before - produced) as usize..).unwrap_or_default();
                     let status = decoder.decompress(&[], step, FlushDecompress::Finish);
                     *ended = matches!(status, Ok(Status::StreamEnd));
                     if !*ended && decoder.total_out() == before {
-                        return Err(Broken::CutOff);
+                        return Err(DecodeError::Truncated);
                     }
                 }
-                Ok(&self.step[..(decoder.total_out() - made) as usize])
+                Ok(&self.step[..(decoder.total_out() - produced) as usize])
             }
         }
     }
 }
 
-/// Whether these two bytes are the head of zlib's form: method 8, a window that there is, and a check that fits. Bare
-/// deflate begins so only with bits set that no encoder sets.
+/// Whether these two bytes are a zlib header: method 8, a valid window size and a matching checksum. Raw deflate
+/// matches only with bits that no encoder sets.
 fn is_zlib(first: u8, second: u8) -> bool {
     first & 0x0f == 8 && first >> 4 <= 7 && (u16::from(first) << 8 | u16::from(second)) % 31 == 0
 }
@@ -233,8 +233,8 @@ mod tests {
 
     use super::*;
 
-    /// The same bytes in each form.
-    fn packed(bytes: &[u8]) -> [(Encoding, Vec<u8>); 3] {
+    /// Compresses `bytes` in each format.
+    fn compressed(bytes: &[u8]) -> [(Encoding, Vec<u8>); 3] {
         let mut gzip = Vec::new();
         let mut zlib = Vec::new();
         let mut raw = Vec::new();
@@ -244,39 +244,42 @@ mod tests {
         [(Encoding::Gzip, gzip), (Encoding::Deflate, zlib), (Encoding::Deflate, raw)]
     }
 
-    fn unpack(encoding: Encoding, packed: &[u8], piece: usize) -> Result<Vec<u8>, Broken> {
-        let mut unpacker = Unpacker::new(encoding);
+    fn decompress(encoding: Encoding, compressed: &[u8], piece: usize) -> Result<Vec<u8>, DecodeError> {
+        let mut decompressor = Decompressor::new(encoding);
         let mut all = Vec::new();
-        for mut left in packed.chunks(piece) {
+        for mut left in compressed.chunks(piece) {
             while !left.is_empty() {
-                let (read, unpacked) = unpacker.step(left)?;
-                assert!(unpacked.len() <= 2 * STEP_BYTES, "a step of {}", unpacked.len());
-                all.extend_from_slice(unpacked);
+                let (read, decompressed) = decompressor.step(left)?;
+                assert!(decompressed.len() <= 2 * STEP_BYTES, "a step of {}", decompressed.len());
+                all.extend_from_slice(decompressed);
                 left = &left[read..];
             }
         }
-        all.extend_from_slice(unpacker.finish()?);
+        all.extend_from_slice(decompressor.finish()?);
         Ok(all)
     }
 
     #[test]
     fn gzip_files_in_a_row_have_a_limit() {
-        let [(gzip, empty), ..] = packed(b"");
-        assert_eq!(unpack(gzip, &empty.repeat(FILES_MAX), 64 << 10), Ok(Vec::new()));
-        assert_eq!(unpack(gzip, &empty.repeat(FILES_MAX + 1), 64 << 10), Err(Broken::TooManyFiles));
+        let [(gzip, empty), ..] = compressed(b"");
+        assert_eq!(decompress(gzip, &empty.repeat(MEMBERS_MAX), 64 << 10), Ok(Vec::new()));
+        assert_eq!(
+            decompress(gzip, &empty.repeat(MEMBERS_MAX + 1), 64 << 10),
+            Err(DecodeError::TooManyMembers)
+        );
     }
 
     #[test]
     fn a_body_comes_out_as_it_was_however_it_is_cut() {
         let long: Vec<u8> = (0..300_000_u32).flat_map(|i| (i / 7).to_le_bytes()).collect();
         for bytes in [&b""[..], b"x", br#"{"inputs":[]}"#, &long, &vec![0; 1 << 20]] {
-            for (encoding, packed) in packed(bytes) {
+            for (encoding, compressed) in compressed(bytes) {
                 for piece in [1, 2, 3, 1_000, usize::MAX] {
-                    let unpacked = unpack(encoding, &packed, piece);
+                    let decompressed = decompress(encoding, &compressed, piece);
                     assert!(
-                        unpacked.as_deref() == Ok(bytes),
+                        decompressed.as_deref() == Ok(bytes),
                         "{encoding:?} {piece} {:?}",
-                        unpacked.map(|b| b.len())
+                        decompressed.map(|b| b.len())
                     );
                 }
             }
@@ -286,42 +289,42 @@ mod tests {
     #[test]
     fn nothing_unpacks_to_nothing() {
         for encoding in [Encoding::Gzip, Encoding::Deflate] {
-            assert_eq!(unpack(encoding, b"", 1), Ok(Vec::new()));
+            assert_eq!(decompress(encoding, b"", 1), Ok(Vec::new()));
         }
     }
 
     #[test]
     fn several_gzip_files_are_one_body() {
-        let [(encoding, one), ..] = packed(b"press ");
-        assert_eq!(unpack(encoding, &one.repeat(3), 7), Ok(b"press press press ".to_vec()));
+        let [(encoding, one), ..] = compressed(b"press ");
+        assert_eq!(decompress(encoding, &one.repeat(3), 7), Ok(b"press press press ".to_vec()));
     }
 
     #[test]
     fn what_is_cut_off_damaged_or_too_long_is_refused() {
         let bytes: Vec<u8> = (0..40_000_u32).flat_map(|i| (i / 3).to_le_bytes()).collect();
-        for (encoding, packed) in packed(&bytes) {
-            for cut in [1, 2, 5, packed.len() / 2, packed.len() - 1] {
+        for (encoding, compressed) in compressed(&bytes) {
+            for cut in [1, 2, 5, compressed.len() / 2, compressed.len() - 1] {
                 for piece in [1, usize::MAX] {
                     assert_eq!(
-                        unpack(encoding, &packed[..cut], piece),
-                        Err(Broken::CutOff),
+                        decompress(encoding, &compressed[..cut], piece),
+                        Err(DecodeError::Truncated),
                         "{encoding:?} {cut}"
                     );
                 }
             }
             for piece in [1, usize::MAX] {
-                let longer = [&packed[..], b"rest"].concat();
-                assert!(unpack(encoding, &longer, piece).is_err(), "{encoding:?}");
+                let longer = [&compressed[..], b"rest"].concat();
+                assert!(decompress(encoding, &longer, piece).is_err(), "{encoding:?}");
             }
         }
-        for (encoding, mut packed) in packed(&bytes).into_iter().take(2) {
-            // The check at the end no longer fits.
-            let last = packed.len() - 6;
-            packed[last] ^= 0x55;
-            assert!(unpack(encoding, &packed, 100).is_err(), "{encoding:?}");
+        for (encoding, mut compressed) in compressed(&bytes).into_iter().take(2) {
+            // Corrupt the data, so that the trailing checksum fails.
+            let last = compressed.len() - 6;
+            compressed[last] ^= 0x55;
+            assert!(decompress(encoding, &compressed, 100).is_err(), "{encoding:?}");
         }
         for encoding in [Encoding::Gzip, Encoding::Deflate] {
-            assert!(unpack(encoding, br#"{"inputs":[]}"#, usize::MAX).is_err(), "{encoding:?}");
+            assert!(decompress(encoding, br#"{"inputs":[]}"#, usize::MAX).is_err(), "{encoding:?}");
         }
     }
 
@@ -332,10 +335,10 @@ mod tests {
             piece in 1_usize..20,
             zlib in any::<bool>(),
         ) {
-            drop(unpack(Encoding::Gzip, &bytes, piece));
-            drop(unpack(Encoding::Gzip, &[&[0x1f, 0x8b, 8, 0][..], &bytes].concat(), piece));
+            drop(decompress(Encoding::Gzip, &bytes, piece));
+            drop(decompress(Encoding::Gzip, &[&[0x1f, 0x8b, 8, 0][..], &bytes].concat(), piece));
             let head: &[u8] = if zlib { &[0x78, 0x9c] } else { &[] };
-            drop(unpack(Encoding::Deflate, &[head, &bytes].concat(), piece));
+            drop(decompress(Encoding::Deflate, &[head, &bytes].concat(), piece));
         }
     }
 }

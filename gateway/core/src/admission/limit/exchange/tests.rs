@@ -40,7 +40,7 @@ struct Simulation {
 }
 
 impl Simulation {
-    /// Gateways that have each other's baseline.
+    /// Creates gateways that have each other's baseline.
     fn new(rate: usize, burst: usize, seed: u64) -> Self {
         let now = tokio::time::Instant::now().into_std();
         let mut simulation = Self {
@@ -117,7 +117,7 @@ impl Simulation {
         (0..seconds * STEPS_PER_SECOND).for_each(|_| self.step());
     }
 
-    /// Takes all that these gateways admit, and returns the count of each second.
+    /// Sends as much as these gateways admit, and returns the count for each second.
     fn flood(&mut self, gateways: &[usize], seconds: usize) -> Vec<usize> {
         let mut admitted = vec![0; seconds];
         for step in 0..seconds * STEPS_PER_SECOND {
@@ -131,7 +131,7 @@ impl Simulation {
         admitted
     }
 
-    /// Asserts the documented bound for so many gateways in every span of whole seconds, and that the rate is reached.
+    /// Asserts the documented bound for `gateways` in every span of whole seconds, and that the rate is reached.
     fn assert_bound(&self, admitted: &[usize], gateways: usize) {
         let excess = gateways * (self.burst + self.rate);
         for seconds in 1..=admitted.len() {
