@@ -1,4 +1,4 @@
-//! What models did lately for the callers of a gateway.
+//! Recent request and verdict counts per model, as seen by a gateway.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use crate::ModelName;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ActivityResult {
-    /// One entry for each.
+    /// One entry per model.
     pub models: Vec<ModelActivity>,
-    /// Another number whenever a job that is kept there has changed.
+    /// A number that changes whenever a job stored on the gateway changes.
     #[serde(default)]
     pub jobs: u64,
     /// The verdicts of models and stations, by model and then by station.
@@ -20,7 +20,8 @@ pub struct ActivityResult {
     pub parts: Vec<PartCounts>,
 }
 
-/// The parts of one station, or of one model with all its stations. Each list has a count per minute, the present one last.
+/// Verdict counts of one station, or of one model across all its stations. Each list has one count per minute, ending
+/// with the current minute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PartCounts {
@@ -33,42 +34,43 @@ pub struct PartCounts {
     pub ok: Vec<u32>,
     /// Parts that failed.
     pub nok: Vec<u32>,
-    /// Parts about which the model was in doubt.
+    /// Parts with the verdict `unsure`.
     pub unsure: Vec<u32>,
     /// Parts that got no verdict.
     pub error: Vec<u32>,
-    /// `nok_rise`, `nok_fall`, `silent` or `image_drift`; further ones may come. A model's total does not repeat those of its stations.
+    /// A quality warning: `nok_rise`, `nok_fall`, `silent` or `image_drift`; more may be added. A model's total does
+    /// not repeat the warnings of its stations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// What one model did, all its versions together. Requests that failed by their caller's own fault are not counted.
+/// The recent activity of one model, across all versions. Requests that failed with a client error are not counted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelActivity {
-    /// Its name.
+    /// The model's name.
     pub name: ModelName,
-    /// Requests of each minute, the present one last.
+    /// Requests per minute, ending with the current minute.
     pub calls: Vec<u32>,
-    /// Those of them that failed.
+    /// Failed requests per minute, ending with the current minute.
     pub failed: Vec<u32>,
     /// Requests per second, over the last ten to twenty seconds.
     pub rate: f64,
-    /// Requests of the last minute.
+    /// Requests in the last minute.
     pub calls_now: u32,
-    /// Those of them that failed.
+    /// Failed requests in the last minute.
     pub failed_now: u32,
-    /// 99th percentile of the last minute's times from request to answer, in microseconds; 0 without any.
+    /// The 99th percentile latency over the last minute, in microseconds; 0 if there were no requests.
     pub p99_us: u64,
-    /// How often each verdict was given in the last hour, by its word.
+    /// The number of verdicts in the last hour, by the model's word for the verdict.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verdicts: BTreeMap<String, u32>,
 }
 
 impl ActivityResult {
-    /// Adds what another gateway's callers had done.
+    /// Merges in the activity of another gateway.
     ///
-    /// The 99th percentile is then that of the slower gateway: no call of both together is told faster than it was.
+    /// The higher of the two 99th percentiles is kept, so that latency is never understated.
     pub fn add(&mut self, other: Self) {
         self.jobs = self.jobs.wrapping_add(other.jobs);
         other.parts.into_iter().for_each(|counts| counts.add_to(&mut self.parts));
@@ -113,7 +115,7 @@ impl ModelActivity {
     }
 }
 
-/// The last minute of both is the present one.
+/// Adds per-minute counts. Both lists end with the current minute.
 fn add_minutes(sums: &mut [u32], others: &[u32]) {
     for (sum, other) in sums.iter_mut().rev().zip(others.iter().rev()) {
         *sum = sum.saturating_add(*other);

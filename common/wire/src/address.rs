@@ -1,6 +1,6 @@
-//! Socket addresses on the wire: text, as people and every other language write them.
+//! Serialises socket addresses as strings, which any language can parse.
 //!
-//! Serde's own form in MessagePack is an enumeration of its own making.
+//! By default, Serde would encode them in MessagePack as an enum specific to Rust.
 
 use std::{borrow::Cow, net::SocketAddr};
 
@@ -14,7 +14,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     Cow::<'de, str>::deserialize(deserializer)?.parse().map_err(D::Error::custom)
 }
 
-/// The same for an address that may be absent.
+/// Serialises an optional address as a string or nil.
 pub(crate) mod optional {
     use super::{Cow, Deserialize, Deserializer, Serializer, SocketAddr};
     use serde::de::Error as _;
@@ -37,7 +37,7 @@ pub(crate) mod optional {
     }
 }
 
-/// The same for a list of addresses.
+/// Serialises a list of addresses as strings.
 pub(crate) mod list {
     use super::{Cow, Deserialize, Deserializer, Serializer, SocketAddr};
     use serde::de::Error as _;

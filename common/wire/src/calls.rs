@@ -9,30 +9,30 @@ use crate::{
     Standing, Task, TrustStamp, image_check::ImageLimits,
 };
 
-/// What accompanies every request: how long, which try, whose trace.
+/// Metadata that accompanies every request: timeout, attempt number, trace context and routing hints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallContext {
-    /// Time left for the call, in microseconds, from when the frame was sent: clocks need not agree.
-    /// `None` leaves it to the receiver's own limit.
+    /// The time remaining when the frame was sent, in microseconds. It is relative, so clocks need not agree. With
+    /// `None`, the receiver's own timeout applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_us: Option<u64>,
-    /// Which try this is; the first is 0.
+    /// The attempt number, starting at 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempt: u8,
     /// W3C Trace Context, as in the HTTP header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
-    /// 1 is the highest; 0, the default, is the model's own default.
+    /// The priority, where 1 is the highest. The default, 0, selects the model's default priority.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub priority: u8,
-    /// Calls with the same key may be done once in the place of twice.
+    /// Calls with the same idempotency key may be deduplicated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// Calls of one session belong to one node.
+    /// The session id. All calls of a session go to the same node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Calls with the same key go to the same node while it has room, so that what it keeps in its caches is used again.
-    /// Unlike a session it is a wish: nothing is lost when another node answers.
+    /// Calls with the same affinity key go to the same node while it has capacity, to reuse its caches. Unlike a
+    /// session, this is only a hint: nothing is lost if another node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<String>,
 }
@@ -47,59 +47,58 @@ fn is_none(number: &u32) -> bool {
 }
 
 impl CallContext {
-    /// Whether nothing is set, so that the member can be left out.
+    /// Whether no field is set, so that the context can be omitted from the request.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// How much a node has to do. In every answer and in gossip.
+/// A node's current load, included in every response and in gossip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadReport {
-    /// Calls that run now.
+    /// The number of running calls.
     pub running: u32,
-    /// Calls that wait.
+    /// The number of queued calls.
     pub queued: u32,
     /// Calls that can run at once: the node's weight.
     pub slots: u32,
-    /// Calls that it takes at once, those that wait included; 0 where it does not say. The node moves it with what it
-    /// measures.
+    /// The node's adaptive concurrency limit, including queued calls; 0 if not reported.
     #[serde(default, skip_serializing_if = "is_none")]
     pub limit: u32,
-    /// Time of one call on one slot, in microseconds, on average over what it ran lately; 0 where it does not know yet. A
-    /// run that answers several calls counts as its part of each.
+    /// The recent mean service time of one call on one slot, in microseconds; 0 if not yet known. The time of a batch
+    /// is divided among its calls.
     #[serde(default, skip_serializing_if = "is_none")]
     pub call_us: u32,
 }
 
-/// Who answered a call, and how long it took there.
+/// The node that served a call, and the time that the call spent there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunReport {
     /// The node that did the work.
     pub node: NodeId,
-    /// Its load after this call.
+    /// The node's load after this call.
     pub load: LoadReport,
     /// Time in the node's queue, in microseconds.
     #[serde(default)]
     pub queue_us: u64,
-    /// Time of the run itself, in microseconds.
+    /// The execution time, in microseconds.
     #[serde(default)]
     pub run_us: u64,
-    /// Tries that the answer took; 1 unless a gateway moved the call.
+    /// The number of attempts; 1 unless a gateway rerouted or retried the call.
     #[serde(default = "one")]
     pub attempts: u8,
-    /// Rows that ran together with this call's; 1 where the node did not join it with others.
+    /// The number of rows in the batch that included this call; 1 if the call was not batched.
     #[serde(default = "one_row", skip_serializing_if = "is_one")]
     pub batch: u32,
 }
 
-const fn whole() -> u16 {
+const fn default_weight() -> u16 {
     100
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-const fn is_whole(percent: &u16) -> bool {
+const fn is_default_weight(percent: &u16) -> bool {
     *percent == 100
 }
 
@@ -120,15 +119,15 @@ fn is_one(rows: &u32) -> bool {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Parameter {
-    /// True or false.
+    /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Integer(i64),
-    /// A whole number beyond an `i64`.
+    /// An integer too large for an `i64`.
     Unsigned(u64),
     /// Any other number.
     Number(f64),
-    /// Text.
+    /// A string.
     Text(String),
 }
 
@@ -138,37 +137,37 @@ pub type Parameters = BTreeMap<String, Parameter>;
 /// One tensor in a document; its bytes are in the payload, in the document's order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TensorHeader {
-    /// The model's name for it.
+    /// The name of the model's input or output.
     pub name: String,
-    /// Its element type.
+    /// The element type.
     pub datatype: Datatype,
-    /// Its dimensions, outermost first.
+    /// The dimensions, outermost first.
     pub shape: Vec<u64>,
-    /// Its bytes in the payload, without padding.
+    /// The tensor's length in the payload, in bytes, excluding padding.
     pub byte_length: u64,
 }
 
 /// The params of `infer`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InferParams {
-    /// Which model.
+    /// The model to run.
     pub model: ModelName,
-    /// Which version; `None` is the latest that is ready.
+    /// The version to run; `None` selects the latest ready version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
     /// The inputs, in the payload's order.
     pub inputs: Vec<TensorHeader>,
-    /// Names of the outputs that are wanted, in this order; empty wants all.
+    /// The outputs to return, in this order. An empty list selects all outputs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<String>,
     /// Parameters that the node may use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: Parameters,
-    /// What the inputs are, where they are not the model's own tensors.
+    /// The task that preprocesses the inputs; `None` if they are the model's raw tensors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<Task>,
-    /// Outputs that come as their largest elements: how many, by the output's name. Each is then BYTES, one text
-    /// `value:index` or `value:index:label` for each of them, largest first.
+    /// The outputs to reduce to their top k elements, as a map from output name to k. Each is returned as BYTES, with
+    /// one string `value:index` or `value:index:label` per element, largest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub classification: BTreeMap<String, u32>,
 }
@@ -176,13 +175,13 @@ pub struct InferParams {
 /// The result of `infer`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InferResult {
-    /// Which model ran.
+    /// The model that ran.
     pub model: ModelName,
-    /// Which version ran.
+    /// The version that ran.
     pub version: ModelVersion,
     /// The outputs, in the payload's order.
     pub outputs: Vec<TensorHeader>,
-    /// Parameters of the answer.
+    /// The response parameters.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: Parameters,
 }
@@ -191,31 +190,31 @@ pub struct InferResult {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TensorSpec {
-    /// Its name.
+    /// The tensor's name.
     pub name: String,
-    /// Its element type.
+    /// The element type.
     pub datatype: Datatype,
-    /// Its dimensions; -1 varies.
+    /// The dimensions, where -1 marks a dynamic dimension.
     pub shape: Vec<i64>,
 }
 
-/// What a model version can do now; Triton's names.
+/// The state of a model version, named as in Triton.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ModelState {
-    /// Being loaded.
+    /// The version is being loaded.
     Loading,
-    /// Serves.
+    /// The version is serving.
     Ready,
-    /// Takes no new calls, finishes those it has.
+    /// The version is finishing its calls in flight, and accepts no new ones.
     Unloading,
-    /// Does not serve; the reason says why.
+    /// The version is not serving; `reason` explains why.
     Unavailable,
 }
 
 impl ModelState {
-    /// Triton's name.
+    /// Returns the state's name in Triton.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -231,28 +230,28 @@ impl ModelState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelInfo {
-    /// Its name.
+    /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
-    /// Whether it serves.
+    /// The state of this version.
     pub state: ModelState,
-    /// Why it does not, for a person.
+    /// A human-readable reason why the version is not serving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Its inputs; empty until it was loaded once.
+    /// The model's inputs; empty until it is first loaded.
     #[serde(default)]
     pub inputs: Vec<TensorSpec>,
-    /// Its outputs.
+    /// The model's outputs.
     #[serde(default)]
     pub outputs: Vec<TensorSpec>,
-    /// Calls of it that can run at once on the node.
+    /// The number of calls to this version that the node can run concurrently.
     #[serde(default)]
     pub slots: u32,
-    /// What it can do beyond tensors in, tensors out.
+    /// The tasks that the model supports in addition to raw tensors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<Task>,
-    /// How the node runs it; absent until it was loaded once, and where a list has no room for it.
+    /// How the node runs the model. Absent until it is first loaded, and may be omitted from long lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<Box<EngineInfo>>,
 }
@@ -260,9 +259,9 @@ pub struct ModelInfo {
 /// The params of the methods about one model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelParams {
-    /// Which model.
+    /// The model's name.
     pub model: ModelName,
-    /// Which version; `None` is all of them.
+    /// The version; `None` selects all versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
 }
@@ -271,92 +270,94 @@ pub struct ModelParams {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelsResult {
-    /// The models, by name and version.
+    /// The models, sorted by name and version.
     pub models: Vec<ModelInfo>,
 }
 
-/// Most addresses of one member that peers dial: a few interfaces, each with IPv4 and IPv6.
+/// The maximum number of a member's addresses that peers dial: enough for a few interfaces with both IPv4 and IPv6.
 pub const MEMBER_ADDRESSES_MAX: usize = 8;
 
-/// What a member says of itself, in the greeting and when asked.
+/// A member's self-reported state, sent in its greeting and as the result of `member.state`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct MemberState {
-    /// Its id.
+    /// The member's id.
     pub node: NodeId,
-    /// Its name for people.
+    /// The member's display name.
     pub name: String,
-    /// Its role.
+    /// The member's role.
     pub role: Role,
-    /// Its software, for example `0.1.0`.
+    /// The member's software version, for example `0.1.0`.
     pub software: String,
-    /// Where it listens for members (UDP).
+    /// The UDP address on which the member listens for other members.
     #[serde(with = "crate::address")]
     pub address: SocketAddr,
-    /// Its further addresses, for peers that do not reach the first. A new one comes with a new epoch.
+    /// Additional addresses, for peers that cannot reach `address`. Adding one starts a new epoch.
     #[serde(default, with = "crate::address::list", skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<SocketAddr>,
-    /// Where its gateway listens for HTTP, if it has one (TCP).
+    /// The TCP address of the member's HTTP listener, if it runs a gateway.
     #[serde(default, with = "crate::address::optional", skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
-    /// Whether it forwards calls to nodes: a gateway, or `lineside up`.
+    /// Whether the member forwards calls to nodes: a gateway, or `lineside up`.
     #[serde(default)]
     pub gateway: bool,
-    /// [`Self::gateway`] by its first name, as it was received. What is sent under it is `gateway`.
+    /// The deprecated name of [`Self::gateway`]. It is set on receipt; on sending, the value of `gateway` is used.
     #[deprecated(note = "it is called `gateway`")]
     #[serde(default, getter = "crate::renamed::door")]
     pub door: bool,
-    /// Counts starts; the larger one of two with the same id is the living one.
+    /// Increases with every start. Of two states with the same id, the one with the higher epoch is current.
     pub epoch: u64,
     /// Counts changes of this state within an epoch.
     pub revision: u64,
-    /// Whether it is leaving.
+    /// Whether the member is draining before it leaves.
     #[serde(default)]
     pub draining: bool,
-    /// Whether an operator keeps new work from it: it stays a member, and finishes what it has.
+    /// Whether an operator has cordoned the member: it stays in the cluster and finishes its work, but gets no new
+    /// work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
-    /// How much work it is to get beside others of its kind, in percent: 100 is its share by what it can do, 50 half of it.
-    #[serde(default = "whole", skip_serializing_if = "is_whole")]
+    /// The load balancing weight, in percent. At 100 the member gets traffic in proportion to its capacity, at 50 half
+    /// of that.
+    #[serde(default = "default_weight", skip_serializing_if = "is_default_weight")]
     pub weight: u16,
-    /// How much it has to do.
+    /// The member's current load.
     #[serde(default)]
     pub load: LoadReport,
-    /// Its models; empty on a gateway.
+    /// The member's models; empty on a gateway.
     #[serde(default)]
     pub models: Vec<ModelInfo>,
-    /// When its certificate ends, in seconds since 1970.
+    /// When the member's certificate expires, in seconds since 1970.
     #[serde(default)]
     pub certificate_expires: u64,
-    /// Generation of the authority that signed its certificate.
+    /// The generation of the CA that signed the member's certificate.
     #[serde(default)]
     pub certificate_generation: u32,
-    /// The trust list that it goes by.
+    /// Identifies the member's current trust list.
     #[serde(default)]
     pub trust: TrustStamp,
-    /// Whether it has the authority's key, and can renew certificates.
+    /// Whether the member holds the CA's key, and can therefore renew certificates.
     #[serde(default)]
     pub authority: bool,
-    /// What does not work on it and needs a person, each by what it is about: one of [`problem::ALL`](crate::problem::ALL), further ones may come.
-    /// The texts are for people.
+    /// Human-readable problems that need an operator, keyed by subject. The subjects are listed in
+    /// [`problem::ALL`](crate::problem::ALL); more may be added.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub problems: BTreeMap<String, String>,
-    /// Problems and warnings that this member has found, each with its model where it is about one.
+    /// The problems and warnings that the member has detected, each with the affected model, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diagnostics: Vec<crate::Diagnostic>,
-    /// What an operator says of the machine (`member.labels`).
+    /// The labels that an operator has assigned to the machine (`member.labels`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The models that it shares; absent on a member that does not.
+    /// The models that the member shares; absent if sharing is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Box<SharedModels>>,
-    /// Summary of its pushed settings; absent on releases that do not relay them.
+    /// A summary of the member's pushed settings; absent on releases that do not relay them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<crate::SettingsState>,
 }
 
 impl MemberState {
-    /// A member that has said no more than this: it is well, has nothing to do and no models.
+    /// Creates the state of a healthy, idle member without models.
     #[must_use]
     #[expect(deprecated, reason = "programs of earlier releases read the old name")]
     pub const fn new(node: NodeId, role: Role, address: SocketAddr) -> Self {
@@ -374,7 +375,7 @@ impl MemberState {
             revision: 0,
             draining: false,
             cordoned: false,
-            weight: whole(),
+            weight: default_weight(),
             load: LoadReport { running: 0, queued: 0, slots: 0, limit: 0, call_us: 0 },
             models: Vec::new(),
             certificate_expires: 0,
@@ -389,7 +390,7 @@ impl MemberState {
         }
     }
 
-    /// Returns the announced address, then the further ones: at most [`MEMBER_ADDRESSES_MAX`].
+    /// Returns the announced address, then the additional ones: at most [`MEMBER_ADDRESSES_MAX`].
     pub fn all_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         std::iter::once(self.address).chain(self.addresses.iter().copied()).take(MEMBER_ADDRESSES_MAX)
     }
@@ -411,85 +412,84 @@ impl MemberState {
 /// The params and the result of `hello`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// The protocol version the sender speaks (in the answer: the one that both will).
+    /// The sender's protocol version. In the response, the negotiated version.
     pub protocol: u16,
-    /// The cluster, so that a wrong one is named before anything else fails.
+    /// The sender's cluster, so that a mismatch is reported before anything else fails.
     pub cluster: ClusterId,
-    /// What the sender says of itself; clients and admins, who are no members, say nothing.
+    /// The sender's state; absent for clients and admins, which are not members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberState>,
-    /// The sender's clock, in milliseconds since 1970; 0 does not say. Nothing is decided by it: people are told when
-    /// clocks differ.
+    /// The sender's clock, in milliseconds since 1970; 0 if not reported. Only used to warn of clock skew.
     #[serde(default)]
     pub clock_ms: u64,
 }
 
-/// Version of the protocol that this crate speaks.
+/// The protocol version that this crate implements.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// One line of the member list.
+/// One entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "MemberRow"))]
 #[serde(remote = "Self")]
 pub struct MemberRow {
-    /// Its id.
+    /// The member's id.
     pub node: NodeId,
-    /// Its name for people; empty until it has said it.
+    /// The member's display name; empty until the member has reported it.
     pub name: String,
-    /// Where it listens for members.
+    /// The address on which the member listens for other members.
     #[serde(with = "crate::address")]
     #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub address: SocketAddr,
-    /// `alive`, `suspect`, `down` or `left`.
+    /// The membership state: `alive`, `suspect`, `down`, `left` or `revoked`.
     #[cfg_attr(feature = "schema", schemars(extend("enum" = ["alive", "suspect", "down", "left"])))]
     pub state: String,
-    /// Its role.
+    /// The member's role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
-    /// What it said of itself last.
+    /// The state that the member last reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<serde_json::Map<String, serde_json::Value>>"))]
     pub member: Option<MemberState>,
-    /// Milliseconds since it was last heard.
+    /// Milliseconds since the member was last seen.
     pub seen_ms_ago: u64,
-    /// Calls in flight to it from the answering gateway.
+    /// Calls in flight from the responding gateway to this member.
     #[serde(default)]
     pub in_flight: u32,
-    /// 95th percentile of the answering gateway's calls to it, in microseconds.
+    /// The 95th percentile latency of the responding gateway's calls to this member, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p95_us: Option<u64>,
-    /// Calls of the answering gateway to it, since its start.
+    /// Calls from the responding gateway to this member since the gateway started.
     #[serde(default)]
     pub calls: u64,
-    /// Of these, those that failed.
+    /// The number of `calls` that failed.
     #[serde(default)]
     pub failures: u64,
-    /// Why the answering gateway has ejected it, so that it gets no calls for now: `broken`, `errors`, `success_rate`,
-    /// `latency` or `leaving`; further reasons may come.
+    /// Why the responding gateway has temporarily ejected this member from load balancing: `broken`, `errors`,
+    /// `success_rate`, `latency` or `leaving`. More reasons may be added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ejected: Option<String>,
-    /// [`Self::ejected`] by its first name, as it was received. What is sent under it is `ejected`.
+    /// The deprecated name of `ejected`. It is always sent with the value of `ejected`.
     #[deprecated(note = "it is called `ejected`")]
     #[serde(default, getter = "crate::renamed::rests", skip_serializing_if = "Option::is_none")]
     pub rests: Option<String>,
-    /// How often the answering gateway has ejected it, by reason, since the gateway's start.
+    /// How often the responding gateway has ejected this member since the gateway started, by reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ejections: BTreeMap<String, u64>,
-    /// How far its clock was ahead of the answering member's when they last met, in milliseconds.
+    /// How far this member's clock was ahead of the responding member's at their last greeting, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
-    /// Where another machine with the same node id was heard: a copied disk.
+    /// The address of another machine with the same node id, which indicates a cloned disk.
     #[serde(default, with = "crate::address::optional", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     pub double: Option<SocketAddr>,
-    /// The addresses at which the answering member's last attempt to connect to it failed.
+    /// The addresses at which the responding member's last attempt to connect to this member failed.
     #[serde(default, with = "crate::address::list", skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
     pub tried: Vec<SocketAddr>,
 }
 
 impl MemberRow {
-    /// A member that was heard just now, that has said nothing of itself and got no calls.
+    /// Creates the entry of a member that was just seen, has reported no state and has received no calls.
     #[must_use]
     #[expect(deprecated, reason = "programs of earlier releases read the old name")]
     pub fn new(node: NodeId, address: SocketAddr, standing: Standing) -> Self {
@@ -521,9 +521,9 @@ impl MemberRow {
 pub struct MembersResult {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The member that answers.
+    /// The responding member.
     pub answered_by: NodeId,
-    /// All members that were ever seen, dead ones too, by name.
+    /// All members ever seen, including those that are down, sorted by name.
     pub members: Vec<MemberRow>,
 }
 
@@ -533,7 +533,7 @@ pub struct MembersResult {
 pub struct ClusterStatus {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The member that answers.
+    /// The responding member.
     pub answered_by: NodeId,
     /// Members that are alive.
     pub alive: u32,
@@ -553,11 +553,11 @@ pub struct ClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Health {
-    /// Always true in an answer.
+    /// Whether the member is live; always true.
     pub live: bool,
-    /// Whether new work is taken.
+    /// Whether the member accepts new work.
     pub ready: bool,
-    /// Why not, for a person.
+    /// A human-readable reason why the member is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -569,7 +569,7 @@ pub struct CancelParams {
     pub id: RequestId,
 }
 
-/// The result of methods that have nothing to say, and the params of those that want nothing: an empty map.
+/// An empty map, for methods without params or without a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Empty {}
 
@@ -579,8 +579,8 @@ impl InferParams {
 }
 
 impl CallContext {
-    /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.
-    /// No HTTP header can hold it.
+    /// An `affinity` value that makes a member pass the call to its gateway, although the caller has a member's
+    /// identity. It cannot occur in an HTTP header.
     pub const VIA_GATEWAY: &str = "\0gateway";
 }
 
@@ -591,7 +591,7 @@ impl ModelInfo {
         self.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.image_check)
     }
 
-    /// Whether it was taught without bad images.
+    /// Whether the model was taught without bad images.
     #[must_use]
     pub fn missed_defects_unknown(&self) -> bool {
         let outputs = self.engine.iter().flat_map(|engine| &engine.tasks).flat_map(|task| &task.output);

@@ -1,4 +1,4 @@
-//! What nodes and gateways agree on to run a large request in chunks.
+//! The parameters with which nodes and gateways run a large request in chunks.
 //!
 //! A node allows chunks by keys in the map [`DeclaredInfo::parameters`](crate::DeclaredInfo::parameters). Released
 //! members relay that, whereas they would drop a new field, and released programs build the structs by literal.
@@ -24,7 +24,7 @@ const TASK: &str = "lineside.chunk_task";
 const TENSOR_BYTES: &str = "lineside.chunk_bytes";
 const INDEPENDENT_ROWS: &str = "lineside.independent_rows";
 
-/// Sets the answers of [`allows_task`] and [`tensor_bytes`], whatever a model's files have put there.
+/// Sets the values of [`allows_task`] and [`tensor_bytes`], overriding any from the model's files.
 pub fn allow(engine: &mut EngineInfo, has_task: bool, tensor_bytes: Option<u64>) {
     let parameters = &mut engine.declared.parameters;
     parameters.retain(|key, _| key != TASK && key != TENSOR_BYTES);
@@ -44,7 +44,7 @@ pub fn tensor_bytes(engine: &EngineInfo) -> Option<u64> {
     engine.declared.parameters.get(TENSOR_BYTES)?.parse().ok()
 }
 
-/// Sets the answer of [`independent_rows`], whatever a model's files have put there.
+/// Sets the value of [`independent_rows`], overriding any from the model's files.
 pub fn set_independent_rows(engine: &mut EngineInfo, are_independent: bool) {
     engine.declared.parameters.insert(INDEPENDENT_ROWS.to_owned(), are_independent.to_string());
 }

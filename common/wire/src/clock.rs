@@ -1,8 +1,9 @@
-//! The one place that reads the system's time.
+//! The only place that reads the system clock.
 
 use std::time::SystemTime;
 
-/// The system's time, for drivers. Code that decides takes it as an argument, so that a test can choose it.
+/// Returns the system time, for I/O drivers. Decision logic takes the time as an argument, so that tests can control
+/// it.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "all others call this function")]
 pub fn wall_clock() -> SystemTime {

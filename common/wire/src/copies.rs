@@ -1,5 +1,5 @@
-//! Model versions that members copy from each other: what each member has, how a version is taken apart into pieces, and
-//! what was removed.
+//! Model replication between members: each member's replicas, the manifests that split a version into pieces, and
+//! removals.
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, str::FromStr};
 
@@ -8,30 +8,31 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::{Fault, FaultCode, ModelName, ModelVersion, NodeId, decode_part};
 
-/// Most versions that a member tells of, and most removals: its description must fit an answer with its list of models.
+/// The maximum number of versions, and of removals, that a member advertises. Its state and model list must fit in one
+/// response.
 pub const COPIES_MAX: usize = 1024;
 
-/// Most copies and removals in a greeting, whose document ends at 64 KiB.
+/// The maximum number of replicas and removals in a greeting, whose document is limited to 64 KiB.
 pub const GREETED_COPIES_MAX: usize = 16;
 
-/// SHA-256, as 64 lower-case hexadecimal digits wherever it is written.
+/// A SHA-256 hash, always formatted as 64 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContentHash([u8; 32]);
 
 impl ContentHash {
-    /// The hash with these bytes.
+    /// Creates a hash from its bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes, in the order of the digits.
+    /// Returns the hash's bytes, in display order.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The first twelve digits: enough for a person to tell contents apart.
+    /// Returns the first twelve digits, which are enough to distinguish contents in messages.
     #[must_use]
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()
@@ -50,7 +51,7 @@ impl fmt::Debug for ContentHash {
     }
 }
 
-/// A text that is no SHA-256.
+/// The error for a string that is not a valid SHA-256 hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a SHA-256 has 64 lower-case hexadecimal digits")]
 pub struct InvalidHash;
@@ -86,28 +87,28 @@ impl<'de> Deserialize<'de> for ContentHash {
     }
 }
 
-/// What a member says of the models that it shares with the others.
+/// A member's advertisement of the models that it shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedModels {
-    /// The versions that it has, and those that it is fetching.
+    /// The versions that the member holds or is fetching.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<ModelCopy>,
-    /// What was removed from the cluster, and what was brought back.
+    /// The versions that were removed from the cluster, or restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removals: Vec<ModelRemoval>,
-    /// What an operator says of the machine, for the choice of machines for a model: `line` = `4`.
+    /// The machine's labels, which model placement selects by, such as `line` = `4`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Memory for models, in bytes, those that it has included; 0 where it does not say.
+    /// The total memory for models, in bytes, including memory in use; 0 if not reported.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
-    /// Hash of the desired states that it has, which `models.desired` returns; absent on members of earlier releases.
+    /// The hash of the member's desired states, which `models.desired` returns; absent on members of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desired: Option<ContentHash>,
-    /// The highest versions in its repository that do not serve, by model: a rollback can return to them.
+    /// The highest versions in the member's repository that do not serve, by model: a rollback can return to them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub idle: BTreeMap<ModelName, Vec<ModelVersion>>,
-    /// The pipelines that serve there or are about to: the member needs the models of their steps.
+    /// The pipelines that the member serves or is about to serve. It needs the models of their steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pipelines: Vec<SharedPipeline>,
 }
@@ -117,9 +118,9 @@ pub struct SharedModels {
 pub struct SharedPipeline {
     /// The pipeline's name.
     pub name: ModelName,
-    /// Its version.
+    /// The pipeline's version.
     pub version: ModelVersion,
-    /// The models of its steps.
+    /// The models of the pipeline's steps.
     pub models: Vec<UsedModel>,
 }
 
@@ -150,85 +151,85 @@ impl fmt::Display for UsedModel {
     }
 }
 
-/// One version of a model on one member.
+/// A replica of one model version on one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelCopy {
     /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
-    /// The hash of its [`ModelManifest`]: two members with the same have the same files.
+    /// The hash of the [`ModelManifest`]. Replicas with the same hash have identical files.
     pub manifest: ContentHash,
-    /// Bytes of all its files.
+    /// The total size of the version's files, in bytes.
     pub bytes: u64,
-    /// Memory that it takes where it runs; 0 where that is not known.
+    /// The version's memory use when loaded, in bytes; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
-    /// The member that brought it into the cluster.
+    /// The member that added the version to the cluster.
     pub origin: NodeId,
-    /// When that member brought in the first content of this version, by its clock, in milliseconds since 1970.
+    /// When `origin` first added this version, in milliseconds since 1970 by its clock.
     pub since_ms: u64,
-    /// When that member gave the version this content.
+    /// When `origin` gave the version its current content.
     pub changed_ms: u64,
-    /// How many machines shall have it, by its settings or its load; 0 is all of them.
+    /// The desired replica count, from the model's settings or its load; 0 means every machine.
     #[serde(default, skip_serializing_if = "is_none")]
     pub copies: u16,
-    /// Labels that these machines must have: `line=4`, several with commas.
+    /// The labels that a machine needs to hold a replica, separated by commas, such as `line=4`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub place: String,
-    /// Whether an operator put the files there: they are neither changed nor deleted.
+    /// Whether an operator placed the files manually. Such files are never changed or deleted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub by_hand: bool,
-    /// Whether some of its pieces are still missing there.
+    /// Whether the member is still missing some pieces.
     #[serde(default, skip_serializing_if = "is_false")]
     pub partial: bool,
-    /// Whether it serves there, or would at a request.
+    /// Whether the member serves the version, or would load it on demand.
     #[serde(default, skip_serializing_if = "is_false")]
     pub serves: bool,
-    /// Why `copies` is more than its settings say, for a person.
+    /// A human-readable reason why `copies` exceeds the configured count.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why_more: String,
 }
 
-/// That a content of a version was removed from the cluster, or brought back.
+/// A record that a version's content was removed from the cluster, or restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelRemoval {
     /// The model's name.
     pub name: ModelName,
-    /// Its version.
+    /// The model's version.
     pub version: ModelVersion,
-    /// Which content.
+    /// The manifest hash of the affected content.
     pub manifest: ContentHash,
-    /// When, in milliseconds since 1970. Of two words about one content the later one counts.
+    /// The time of the change, in milliseconds since 1970. Of two records for the same content, the later one wins.
     pub at_ms: u64,
-    /// Whether it was brought back.
+    /// Whether the content was restored rather than removed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub restored: bool,
 }
 
 /// The files of a version, and the hash of each of their pieces.
 ///
-/// Paths are the same wherever a version lies in its repository: `version/...` is what lies in the version's own directory,
-/// everything else what lies beside it and belongs to the model (`model.toml`).
+/// Paths are independent of the version's location in its repository. `version/...` refers to the version's own
+/// directory, and any other path to a file of the model next to it (`model.toml`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelManifest {
-    /// By path.
+    /// The files, sorted by path.
     pub files: Vec<ManifestFile>,
 }
 
 /// One file of a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestFile {
-    /// Its path, with `/` between its parts.
+    /// The file's path, with `/` as the separator.
     pub path: String,
-    /// Its length.
+    /// The file's size, in bytes.
     pub bytes: u64,
-    /// The hashes of its pieces, each of [`PIECE_BYTES`] but the last. An empty file has none.
+    /// The hashes of the file's pieces. All but the last piece have [`PIECE_BYTES`]. An empty file has no pieces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pieces: Vec<ContentHash>,
 }
 
-/// Bytes of a piece: some milliseconds of a fast link, so that a call between two pieces hardly waits.
+/// The size of a piece. It takes a few milliseconds on a fast link, so a call queued behind one is barely delayed.
 pub const PIECE_BYTES: u32 = 2 << 20;
 
 /// The params of `models.manifest` and `models.pieces`.
@@ -243,14 +244,14 @@ pub struct ManifestParams {
 pub struct PieceParams {
     /// The hash of the manifest.
     pub manifest: ContentHash,
-    /// Which piece, counted from 0 over all files.
+    /// The piece's index, counted from 0 across all files.
     pub piece: u32,
 }
 
 /// The result of `models.pieces`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldPieces {
-    /// Ranges of the pieces that the member has: the first one, and how many.
+    /// The pieces that the member holds, as ranges of `(first, count)`.
     pub ranges: Vec<(u32, u32)>,
 }
 
@@ -272,22 +273,23 @@ impl ModelManifest {
         extensions.any(|(_, extension)| extension.eq_ignore_ascii_case(wanted))
     }
 
-    /// As the payload of `models.offer`: a request's document has no room for thousands of hashes.
+    /// Encodes the manifest as the payload of `models.offer`. Thousands of hashes would not fit in a request's
+    /// document.
     ///
     /// # Panics
-    /// Never: it can be written.
+    /// Never: a manifest can always be encoded.
     #[must_use]
     pub fn to_payload(&self) -> Bytes {
         rmp_serde::to_vec_named(self).expect("our own types are serializable").into()
     }
 
-    /// Reads it from there.
+    /// Decodes a manifest from the payload of `models.offer`.
     ///
     /// # Errors
-    /// It is none.
+    /// The payload is not a valid manifest.
     pub fn from_payload(payload: &[u8]) -> Result<Self, Fault> {
-        let wrong = |error: crate::InvalidDocument| Fault::new(FaultCode::InvalidParams, error.to_string());
-        crate::strict::check(payload).map_err(wrong)?;
+        let invalid = |error: crate::InvalidDocument| Fault::new(FaultCode::InvalidParams, error.to_string());
+        crate::strict::check(payload).map_err(invalid)?;
         decode_part(payload)
     }
 }
@@ -297,10 +299,10 @@ impl ModelManifest {
 pub struct OfferParams {
     /// The model's name.
     pub name: ModelName,
-    /// Which version it becomes; `None` is the next one.
+    /// The version number to assign; `None` assigns the next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
-    /// For whom a gateway asks, for the audit log.
+    /// The caller on whose behalf a gateway makes the offer, for the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// Whether the member first loads the version on trial, and rejects it if it does not load or loses a task.
@@ -311,12 +313,11 @@ pub struct OfferParams {
 /// The result of `models.offer`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferResult {
-    /// The version that it becomes, or is already.
+    /// The assigned version number, or the existing version with this content.
     pub version: ModelVersion,
     /// The hash of the manifest.
     pub manifest: ContentHash,
-    /// Ranges of the pieces that are to be sent with `models.put`: the first one, and how many. Without any, the version is
-    /// in the cluster.
+    /// The pieces to upload with `models.put`, as ranges of `(first, count)`. If empty, the version is in the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<(u32, u32)>,
 }
@@ -326,13 +327,13 @@ pub struct OfferResult {
 pub struct RemoveParams {
     /// The model's name.
     pub name: ModelName,
-    /// Which version; `None` is all that serve or have a replica.
+    /// The version; `None` selects all versions that serve or have a replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
-    /// Whether what was removed is brought back.
+    /// Whether to restore removed versions instead.
     #[serde(default, skip_serializing_if = "is_false")]
     pub restore: bool,
-    /// Whether versions that only lie in a repository are removed, too, so that none serves afterwards.
+    /// Whether to also remove the idle versions in repositories, so that none serves afterwards.
     #[serde(default, skip_serializing_if = "is_false")]
     pub all: bool,
 }
@@ -340,7 +341,7 @@ pub struct RemoveParams {
 /// The result of `models.remove`: what has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveResult {
-    /// By version; without those whose content no member has hashed.
+    /// The removals, sorted by version. Versions whose content no member has hashed are omitted.
     pub removals: Vec<ModelRemoval>,
     /// All versions that changed. Members of earlier releases leave it out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -17,11 +17,11 @@ pub struct Revision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VersionState {
-    /// It serves if the model's `versions` setting selects it.
+    /// The version serves if the model's `versions` setting selects it.
     Active,
-    /// It does not serve, and its files are kept.
+    /// The version does not serve, and its files are kept.
     RolledBack,
-    /// It does not serve, and its replicas are deleted.
+    /// The version does not serve, and its replicas are deleted.
     Removed,
 }
 
@@ -34,10 +34,10 @@ pub struct DesiredVersion {
     pub revision: Revision,
     /// Whether the version may serve.
     pub state: VersionState,
-    /// Its content; absent if no member has served it.
+    /// The version's manifest hash; absent if no member has served the version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<ContentHash>,
-    /// The member that brought the content in: a file that is replaced there is replaced everywhere.
+    /// The member that added the content: a file that is replaced there is replaced everywhere.
     pub source: NodeId,
     /// Counter of the removal or rollback that this content followed, or 0. Contents from before it stay out of service.
     #[serde(default)]
@@ -57,7 +57,7 @@ pub enum ModelAction {
     Add,
     /// A version's files were changed in a model repository.
     Replace,
-    /// `lineside models push`, or the same by HTTP.
+    /// `lineside models push`, or a push over HTTP.
     Push,
     /// `lineside models rollback`; the version is its target.
     Rollback,
@@ -86,10 +86,10 @@ impl ModelAction {
     }
 }
 
-/// One line of a model's history.
+/// One entry of a model's history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// Its place in the order of changes.
+    /// The entry's position in the order of changes.
     pub revision: Revision,
     /// The version that changed.
     pub version: ModelVersion,
@@ -130,7 +130,7 @@ pub struct DesiredParams {
 /// The result of `models.desired`: one page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredResult {
-    /// Sorted by name.
+    /// The desired states, sorted by model name.
     pub models: Vec<DesiredModel>,
     /// Whether another page follows.
     #[serde(default)]
@@ -142,7 +142,7 @@ pub struct DesiredResult {
 pub struct RollbackParams {
     /// The model's name.
     pub name: ModelName,
-    /// The version that shall serve; `None` is the one before the highest that serves.
+    /// The version to roll back to; `None` selects the one before the highest serving version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<ModelVersion>,
 }
@@ -150,7 +150,7 @@ pub struct RollbackParams {
 /// The result of `models.rollback`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackResult {
-    /// The version that shall serve.
+    /// The version that serves after the rollback.
     pub version: ModelVersion,
     /// The versions that were taken out of service.
     pub rolled_back: Vec<ModelVersion>,

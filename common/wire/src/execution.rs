@@ -1,4 +1,4 @@
-//! What computed a result: the execution provider, and its precision.
+//! The execution provider and the precision with which a result was computed.
 
 use std::fmt;
 
@@ -9,17 +9,17 @@ use crate::{EngineInfo, Parameter, Parameters};
 /// The provider and the precision of a model on one node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExecutionInfo {
-    /// Such as `cpu` or `openvino`.
+    /// The execution provider, such as `cpu` or `openvino`.
     pub provider: String,
-    /// `fp32`, `bf16` or `fp16`; empty where the provider's own options decide it.
+    /// The precision: `fp32`, `bf16` or `fp16`; empty if the provider's own options determine it.
     pub precision: String,
 }
 
 impl ExecutionInfo {
-    /// The parameter in which a node adds it to a prediction. The gateway takes it out.
+    /// The response parameter in which a node attaches an `ExecutionInfo` to a prediction. The gateway removes it.
     pub const PARAMETER: &str = "lineside_execution";
 
-    /// `None` for a pipeline, and where a list was shortened.
+    /// Returns an engine's provider and precision; `None` for a pipeline, or if a shortened list omits them.
     #[must_use]
     pub fn of(engine: &EngineInfo) -> Option<Self> {
         let precision = match (engine.provider.as_str(), engine.precision.as_str()) {
@@ -31,7 +31,7 @@ impl ExecutionInfo {
         Some(Self { provider: engine.provider.clone(), precision: precision.to_owned() })
     }
 
-    /// Those of a pipeline's steps: each different value once, with commas between them.
+    /// Combines the providers and precisions of a pipeline's steps into comma-separated lists of distinct values.
     pub fn of_steps(steps: &[&Self]) -> Self {
         let list = |field: fn(&Self) -> &str| {
             let mut values: Vec<_> =
@@ -56,7 +56,7 @@ impl ExecutionInfo {
         Parameter::Text([self.provider.as_str(), &self.precision].join(" "))
     }
 
-    /// Takes it out of a response's parameters.
+    /// Removes [`Self::PARAMETER`] from a response's parameters, and parses it.
     pub fn take(parameters: &mut Parameters) -> Option<Self> {
         let Parameter::Text(text) = parameters.remove(Self::PARAMETER)? else { return None };
         let (provider, precision) = text.split_once(' ')?;
@@ -64,7 +64,7 @@ impl ExecutionInfo {
     }
 }
 
-/// `openvino (bf16)`.
+/// Formats as `openvino (bf16)`.
 impl fmt::Display for ExecutionInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.precision.as_str() {

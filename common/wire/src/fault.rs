@@ -1,27 +1,27 @@
-//! Why a call has no answer, in numbers and names that stay.
+//! Call failures, with stable codes and names.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Whether the work of a failed call was done. Failover is a match on this, never a guess.
+/// Whether a failed call was executed. Failover is decided by this value, never by a guess.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Executed {
-    /// Nothing was begun: another node may be asked without doubt.
+    /// Execution never started, so the call can safely be sent to another node.
     No,
-    /// Unknown: only work that may be done twice can be asked for again.
+    /// Execution may have started, so only an idempotent call can be retried.
     Maybe,
-    /// Begun or finished: the same would happen again.
+    /// Execution started or finished, and a retry would fail in the same way.
     Yes,
 }
 
-/// One row of the fault table: `(variant, number, name, executed, retryable)`.
+/// Defines [`FaultCode`] from rows of `variant = number, name, executed, retryable`.
 macro_rules! faults {
     ($($(#[$doc:meta])* $variant:ident = $code:literal, $name:literal, $executed:ident, $retryable:literal;)*) => {
         /// Every way a call can fail. Numbers and names are part of the protocol and never change their meaning.
         ///
-        /// The first five are JSON-RPC 2.0's own; the rest lie in its range for servers.
+        /// The first five are defined by JSON-RPC 2.0. The rest are in its range for server errors.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum FaultCode { $($(#[$doc])* $variant,)* }
 
@@ -41,13 +41,13 @@ macro_rules! faults {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// Whether the work was done when a call fails so.
+            /// Whether a call that fails with this code was executed.
             #[must_use]
             pub const fn executed(self) -> Executed {
                 match self { $(Self::$variant => Executed::$executed,)* }
             }
 
-            /// Whether another try, on another node or later, can help.
+            /// Whether a retry, on another node or later, can succeed.
             #[must_use]
             pub const fn retryable(self) -> bool {
                 match self { $(Self::$variant => $retryable,)* }
@@ -63,15 +63,15 @@ macro_rules! faults {
 }
 
 faults! {
-    /// The document is not MessagePack, or breaks a rule of the frames.
+    /// The document is not MessagePack, or violates a framing rule.
     ParseError = -32700, "PARSE_ERROR", No, false;
-    /// The document is well-formed but no request.
+    /// The document is well-formed, but not a valid request.
     InvalidRequest = -32600, "INVALID_REQUEST", No, false;
     /// No such method.
     MethodNotFound = -32601, "METHOD_NOT_FOUND", No, false;
     /// The params do not fit the method, or the tensors do not fit the model.
     InvalidParams = -32602, "INVALID_PARAMS", No, false;
-    /// A defect of ours. The work may have been done.
+    /// An internal error. The call may have been executed.
     Internal = -32603, "INTERNAL", Maybe, true;
     /// The peer's role may not call this method.
     PermissionDenied = -32001, "PERMISSION_DENIED", No, false;
@@ -79,29 +79,30 @@ faults! {
     ModelNotFound = -32002, "MODEL_NOT_FOUND", No, true;
     /// The model is known but cannot serve now: loading, unloading or failed to load.
     ModelUnavailable = -32003, "MODEL_UNAVAILABLE", No, true;
-    /// No room: the queue is full. Nothing was begun.
+    /// The queue is full. The call was not executed.
     Busy = -32004, "BUSY", No, true;
-    /// The time ran out before the work began.
+    /// The deadline expired before execution started.
     DeadlineExceeded = -32005, "DEADLINE_EXCEEDED", No, false;
-    /// The time ran out after the work began.
+    /// The deadline expired after execution started.
     DeadlineExceededRunning = -32006, "DEADLINE_EXCEEDED_RUNNING", Maybe, false;
     /// The caller cancelled.
     Cancelled = -32007, "CANCELLED", Maybe, false;
-    /// The node is leaving and takes no new work.
+    /// The node is draining and accepts no new work.
     Draining = -32008, "DRAINING", No, true;
-    /// A stated limit was passed: size, depth, count.
+    /// A documented limit on size, depth or count was exceeded.
     LimitExceeded = -32009, "LIMIT_EXCEEDED", No, false;
     /// The model ran and failed on this input.
     InferenceFailed = -32010, "INFERENCE_FAILED", Yes, false;
-    /// A connection broke before the answer came.
+    /// A connection was lost before the response arrived.
     Lost = -32011, "LOST", Maybe, true;
     /// No member could be reached. Nothing was sent.
     Unreachable = -32012, "UNREACHABLE", No, true;
     /// The caller is over its quota at this gateway.
     RateLimited = -32013, "RATE_LIMITED", No, true;
-    /// The model was refused by a safety rule or is no ONNX model.
+    /// The model violates a safety rule or is not an ONNX model.
     ModelRejected = -32014, "MODEL_REJECTED", No, false;
-    /// The state of the request's sequence is gone: its node died, or nothing came for too long. Begin the sequence again.
+    /// The state of the request's sequence was lost, because its node failed or it was idle for too long. Restart the
+    /// sequence.
     SequenceLost = -32015, "SEQUENCE_LOST", No, false;
 }
 
@@ -111,33 +112,33 @@ impl fmt::Display for FaultCode {
     }
 }
 
-/// Longest message of a fault on the wire, in bytes: names that a caller made up are repeated in it, and an answer
-/// must fit every receiver's document.
+/// The maximum length of a fault's message on the wire, in bytes. Messages echo names supplied by the caller, and must
+/// still fit every receiver's document limit.
 pub const FAULT_MESSAGE_BYTES_MAX: usize = 2048;
 
-/// The beginning of a text, as much of it as a fault's message may have.
+/// Truncates `text` to [`FAULT_MESSAGE_BYTES_MAX`] at a character boundary.
 pub(crate) fn shortened(text: &str) -> &str {
     &text[..text.floor_char_boundary(FAULT_MESSAGE_BYTES_MAX)]
 }
 
-/// A typed error answer.
+/// A typed error response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} ({code})")]
 pub struct Fault {
-    /// What kind of failure.
+    /// The kind of failure.
     pub code: FaultCode,
-    /// What happened, why, and what to do, for the caller. Sent up to [`FAULT_MESSAGE_BYTES_MAX`].
+    /// Explains to the caller what happened, why, and what to do. Truncated to [`FAULT_MESSAGE_BYTES_MAX`] on the wire.
     pub message: String,
-    /// Whether the work was done; usually [`FaultCode::executed`], but a gateway knows more after several tries.
+    /// Whether the call was executed. Usually [`FaultCode::executed`], but a gateway accounts for all attempts.
     pub executed: Executed,
-    /// Whether another try can help; usually [`FaultCode::retryable`].
+    /// Whether a retry can succeed. Usually [`FaultCode::retryable`].
     pub retryable: bool,
-    /// When to try again, in milliseconds, where the answerer can tell.
+    /// How long to wait before a retry, in milliseconds, if known.
     pub retry_after_ms: Option<u64>,
 }
 
 impl Fault {
-    /// A fault with the table's own `executed` and `retryable`.
+    /// Creates a fault with the code's default `executed` and `retryable`.
     pub fn new(code: FaultCode, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -148,7 +149,7 @@ impl Fault {
         }
     }
 
-    /// The same fault, with a hint when to come again.
+    /// Sets how long the caller should wait before a retry, in milliseconds.
     #[must_use]
     pub fn retry_after_ms(mut self, wait: u64) -> Self {
         self.retry_after_ms = Some(wait);

@@ -1,4 +1,4 @@
-//! The head of a frame: twelve bytes that say how much follows.
+//! The frame head: twelve bytes with the frame's kind and lengths.
 //!
 //! ```text
 //! byte  0        1      2..4         4..8               8..12
@@ -7,27 +7,27 @@
 
 use crate::{Fault, FaultCode};
 
-/// Bytes of a frame's head.
+/// The size of a frame head, in bytes.
 pub const FRAME_HEAD_BYTES: usize = 12;
 
-/// The version of the frames, the first byte of every head.
+/// The framing version, which is the first byte of every head.
 const VERSION: u8 = 1;
 
-/// What the document behind a head is.
+/// The kind of message in a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// A call that wants an answer.
+    /// A call that expects a response.
     Request = 1,
-    /// A call that wants none.
+    /// A call that expects no response.
     Notification = 2,
-    /// The answer to a request; for a streamed result, its end.
+    /// The response to a request, or the end of a streamed result.
     Response = 3,
-    /// The typed error that answers a request.
+    /// A typed error response to a request.
     Error = 4,
-    /// One numbered part of a streamed result.
+    /// One numbered item of a streamed result.
     Item = 5,
-    /// An array of requests and notifications, each answered by itself.
+    /// An array of requests and notifications. Each request gets a separate response.
     Batch = 6,
 }
 
@@ -45,39 +45,41 @@ impl FrameKind {
     }
 }
 
-/// What a receiver takes at most.
+/// The maximum sizes that a receiver accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest document of a request, in bytes: of whatever a peer sends unasked. Holds names, shapes and parameters,
-    /// never tensor data.
+    /// The maximum document size of a request or any other unsolicited frame, in bytes. A document holds names, shapes
+    /// and parameters, never tensor data.
     pub document_bytes_max: u32,
-    /// Longest document of an answer, in bytes: of a response or an item, which only a peer sends that was called. Holds
-    /// the models of all members.
+    /// The maximum document size of a response or an item, in bytes. Only a peer that was called sends these. They may
+    /// list the models of all members.
     pub answer_bytes_max: u32,
-    /// Longest payload, in bytes. Worst-case memory is this times the calls in flight.
+    /// The maximum payload size, in bytes. Worst-case memory is this times the calls in flight.
     pub payload_bytes_max: u32,
 }
 
 impl Default for Limits {
-    /// 64 KiB of document (a model with 256 named inputs fits twice), 2 MiB of an answer's (256 members with ten models
-    /// each fit twice) and 64 MiB of tensors (Triton's own default for a request).
+    /// Allows 64 KiB per request document, 2 MiB per response document and 64 MiB of tensors.
+    ///
+    /// The first is twice what a model with 256 named inputs needs, and the second twice what 256 members with ten
+    /// models each need. The third is Triton's default for a request.
     fn default() -> Self {
         Self { document_bytes_max: 64 << 10, answer_bytes_max: 2 << 20, payload_bytes_max: 64 << 20 }
     }
 }
 
 impl Limits {
-    /// The limits of a side that is called and asks nothing itself: what looks like an answer is then no longer than a
-    /// request.
+    /// Returns the limits for an endpoint that only serves calls. It expects no responses, so they get the size limit
+    /// of requests.
     #[must_use]
     pub const fn without_answers(self) -> Self {
         Self { answer_bytes_max: self.document_bytes_max, ..self }
     }
 
-    /// Whether a payload of this length may be sent.
+    /// Checks that a payload of `length` bytes may be sent.
     ///
     /// # Errors
-    /// It is too long.
+    /// The payload exceeds `payload_bytes_max`.
     pub fn check_payload(&self, length: usize) -> Result<(), InvalidFrame> {
         let length = u32::try_from(length).unwrap_or(u32::MAX);
         let max = self.payload_bytes_max;
@@ -94,16 +96,16 @@ impl Limits {
     }
 }
 
-/// Why twelve bytes are no head. The stream cannot be read further: its frames' borders are lost.
+/// An invalid frame head. The frame boundaries are lost, so the rest of the stream cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidFrame {
-    /// The first byte is no version that we know.
+    /// The first byte is not a supported version.
     #[error("frame version {0} is not supported: this side uses version {VERSION}")]
     UnknownVersion(u8),
-    /// The second byte names no kind.
+    /// The second byte is not a known frame kind.
     #[error("frame kind {0} is not known")]
     UnknownKind(u8),
-    /// Reserved bytes that are not zero.
+    /// The reserved bytes are not zero.
     #[error("the reserved bytes of a frame header must be zero")]
     ReservedBytes,
     /// The document is too long.
@@ -124,7 +126,7 @@ pub enum InvalidFrame {
     },
 }
 
-/// What a sender is told whose frame no peer would take.
+/// The fault returned to the sender of a frame that any peer would reject.
 impl From<InvalidFrame> for Fault {
     fn from(refusal: InvalidFrame) -> Self {
         Self::new(FaultCode::LimitExceeded, format!("{refusal} between members"))
@@ -134,16 +136,16 @@ impl From<InvalidFrame> for Fault {
 /// A frame's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHead {
-    /// What the document is.
+    /// The kind of message.
     pub kind: FrameKind,
     /// Length of the MessagePack document, in bytes.
     pub document_length: u32,
-    /// Length of the tensor bytes behind it.
+    /// Length of the payload that follows the document, in bytes.
     pub payload_length: u32,
 }
 
 impl FrameHead {
-    /// The head as bytes.
+    /// Encodes the head.
     #[must_use]
     pub fn encode(&self) -> [u8; FRAME_HEAD_BYTES] {
         let mut bytes = [0; FRAME_HEAD_BYTES];
@@ -154,10 +156,10 @@ impl FrameHead {
         bytes
     }
 
-    /// Reads a head and checks both lengths, before any memory is taken for them.
+    /// Decodes a head and validates both lengths, before any memory is allocated for them.
     ///
     /// # Errors
-    /// An unknown version or kind, or a length past its limit.
+    /// The version or kind is unknown, the reserved bytes are not zero, or a length exceeds its limit.
     pub fn decode(bytes: &[u8; FRAME_HEAD_BYTES], limits: &Limits) -> Result<Self, InvalidFrame> {
         let [version, kind, r0, r1, d0, d1, d2, d3, p0, p1, p2, p3] = *bytes;
         if version != VERSION {
@@ -210,17 +212,17 @@ mod tests {
     #[test]
     fn only_what_answers_a_call_may_be_as_long_as_an_answer() {
         let limits = Limits::default();
-        let taken = |kind, document_length, limits: &Limits| {
+        let accepts = |kind, document_length, limits: &Limits| {
             FrameHead::decode(&FrameHead { kind, document_length, payload_length: 0 }.encode(), limits)
                 .is_ok()
         };
         for number in 1..=6 {
             let kind = FrameKind::from_number(number).expect("1 to 6 are kinds");
-            let answers = matches!(kind, FrameKind::Response | FrameKind::Item);
-            let max = if answers { limits.answer_bytes_max } else { limits.document_bytes_max };
-            assert!(taken(kind, max, &limits) && !taken(kind, max + 1, &limits), "{kind:?}");
-            let called = limits.without_answers();
-            assert!(!taken(kind, limits.document_bytes_max + 1, &called), "{kind:?}");
+            let is_response = matches!(kind, FrameKind::Response | FrameKind::Item);
+            let max = if is_response { limits.answer_bytes_max } else { limits.document_bytes_max };
+            assert!(accepts(kind, max, &limits) && !accepts(kind, max + 1, &limits), "{kind:?}");
+            let server_limits = limits.without_answers();
+            assert!(!accepts(kind, limits.document_bytes_max + 1, &server_limits), "{kind:?}");
         }
     }
 

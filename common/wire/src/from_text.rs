@@ -1,4 +1,4 @@
-//! Deserializes a type that travels as text, without allocating that text.
+//! Deserializes a type from its string form without allocating.
 
 use std::{fmt, marker::PhantomData, str::FromStr};
 
@@ -7,7 +7,7 @@ use serde::{
     de::{Error, Unexpected, Visitor},
 };
 
-/// Parses a text where it lies. Accepts what a `String` accepts.
+/// Parses a string in place. Accepts the same encodings as `String`.
 pub(crate) fn from_text<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: FromStr<Err: fmt::Display>,

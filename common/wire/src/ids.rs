@@ -1,4 +1,4 @@
-//! Who and what: newtypes for the things that have names.
+//! Newtypes for identifiers and names.
 
 use std::{fmt, str::FromStr};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::from_text::from_text;
 
-/// A text that is not the identifier it should be.
+/// The error for a string that is not a valid identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {expected}")]
 pub struct InvalidId {
@@ -20,7 +20,7 @@ impl InvalidId {
     }
 }
 
-/// The hexadecimal digits of an id, which stands in every answer: made without the formatter's detours.
+/// Hex-encodes an id. Every response contains one, so this avoids the overhead of `fmt`.
 fn digits_of(bytes: &[u8; 16]) -> [u8; 32] {
     let mut digits = [0; 32];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
@@ -37,7 +37,7 @@ fn text_of(digits: &[u8]) -> &str {
     std::str::from_utf8(digits).expect("digits are ASCII")
 }
 
-/// The bytes that 32 lower-case digits stand for.
+/// Decodes 32 lower-case hexadecimal digits.
 fn bytes_of(text: &str) -> Option<[u8; 16]> {
     let mut nibbles: [u8; 32] = text.as_bytes().try_into().ok()?;
     // Without an early return, so that all digits are read at once with SIMD.
@@ -50,7 +50,7 @@ fn bytes_of(text: &str) -> Option<[u8; 16]> {
     is_valid.then(|| std::array::from_fn(|at| nibbles[2 * at] << 4 | nibbles[2 * at + 1]))
 }
 
-/// 128 random bits as 32 lower-case hexadecimal digits; the same text everywhere a person or a peer sees it.
+/// Defines an id of 128 random bits, which is both displayed and serialised as 32 lower-case hexadecimal digits.
 macro_rules! id128 {
     ($(#[$doc:meta])* $name:ident, $expected:literal) => {
         $(#[$doc])*
@@ -58,7 +58,7 @@ macro_rules! id128 {
         pub struct $name([u8; 16]);
 
         impl $name {
-            /// The id with these bytes.
+            /// Creates an id from its bytes.
             #[must_use]
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(bytes)
@@ -70,7 +70,7 @@ macro_rules! id128 {
                 &self.0
             }
 
-            /// The first eight digits: enough for a person to tell the members of one cluster apart.
+            /// Returns the first eight digits, which are enough to distinguish a cluster's members in messages.
             #[must_use]
             pub fn short(&self) -> String {
                 self.to_string()[..8].to_owned()
@@ -112,17 +112,18 @@ macro_rules! id128 {
 }
 
 id128!(
-    /// One cluster: one certificate authority.
+    /// Identifies a cluster, which has one certificate authority.
     ClusterId,
     "a cluster id (32 lower-case hexadecimal digits)"
 );
 id128!(
-    /// One member of a cluster, whatever its role, address or key. In its certificate; survives restarts and renewals.
+    /// Identifies a member, whatever its role, address or key. The id is in the member's certificate, and survives
+    /// restarts and renewals.
     NodeId,
     "a node id (32 lower-case hexadecimal digits)"
 );
 
-/// What a certificate allows its holder to be.
+/// The role that a certificate grants its holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -133,7 +134,7 @@ pub enum Role {
     Gateway,
     /// Calls models and reads the state of the cluster.
     Client,
-    /// Changes the cluster.
+    /// Administers the cluster.
     Admin,
 }
 
@@ -176,7 +177,7 @@ impl FromStr for Role {
     }
 }
 
-/// A text that cannot name a model.
+/// The error for a string that is not a valid model name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} cannot name a model: use 1 to 128 letters, digits, '.', '_' or '-', not beginning with '.'")]
 pub struct InvalidModelName(String);
@@ -186,7 +187,8 @@ pub struct InvalidModelName(String);
 pub struct ModelName(std::sync::Arc<str>);
 
 impl ModelName {
-    /// Longest name, in bytes: fits a directory name everywhere and a gossip packet many times.
+    /// The maximum length of a name, in bytes. It is valid as a directory name everywhere, and many fit in a gossip
+    /// packet.
     pub const BYTES_MAX: usize = 128;
 
     /// The name as text.
@@ -230,7 +232,7 @@ impl<'de> Deserialize<'de> for ModelName {
     }
 }
 
-/// The version of a model: the number of its directory. Text on the wire, as the Open Inference Protocol has it.
+/// A model's version: the number of its directory. It is a string on the wire, as in the Open Inference Protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ModelVersion(pub u64);
 
@@ -278,7 +280,7 @@ impl<'de> Deserialize<'de> for ModelVersion {
     }
 }
 
-/// The number that matches an answer to its request, chosen by the caller, unique among its open calls on a stream.
+/// Matches a response to its request. Chosen by the caller, and unique among its calls in flight on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub u64);

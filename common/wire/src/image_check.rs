@@ -1,22 +1,24 @@
-//! Whether an image resembles those that a model was made for. Nodes check it, and gateways for a route's targets.
+//! Checks whether an image resembles those that a model was made for. Nodes run the check, as do gateways for a route's
+//! targets.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Fault, FaultCode};
 
-/// The private PNG chunk by which a station says that it has scaled a camera's samples to 16 bits. It holds their bits.
+/// The private PNG chunk that marks an image whose samples a station has scaled to 16 bits. It holds the camera's bit
+/// depth.
 pub const FULL_RANGE_CHUNK: [u8; 4] = *b"fuLL";
 
-/// How the message of a failed check begins. Its fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
+/// The message prefix of a failed check. The fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
 const FAILURE: &str = "the image check failed: ";
 
-/// A value is near a limit within this share of it.
+/// A value is near a limit if it is within this fraction of the limit.
 const NEAR: f32 = 0.1;
 
-/// Or within this share of the range of brightness, if that is less.
+/// Caps the [`NEAR`] margin for brightness at this fraction of the allowed range.
 const NEAR_OF_RANGE: f32 = 0.25;
 
-/// What an image is like, in gray levels.
+/// Statistics of an image, in gray levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Measures {
@@ -33,11 +35,11 @@ pub struct Measures {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ImageLimits {
-    /// The lowest of each measure.
+    /// The minimum of each measure.
     pub min: Measures,
     /// The highest brightness.
     pub max_brightness: f32,
-    /// Whether a pipeline also checks crops, which only running it can find.
+    /// Whether a pipeline also checks crops, which are only known once it runs.
     pub checks_crops: bool,
 }
 
@@ -47,25 +49,25 @@ pub struct ImageReport {
     /// The image's measures.
     #[serde(flatten)]
     pub measures: Measures,
-    /// Where they lie.
+    /// How the measures compare with the limits.
     pub state: CheckState,
     /// Which limit is near or exceeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
-    /// The value of that limit.
+    /// The value of the limit that `cause` names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<f32>,
 }
 
-/// Where an image's measures lie. A greater one is worse.
+/// How an image's measures compare with the limits, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckState {
     /// Well within the limits.
     Passed,
-    /// Within them, but near one.
+    /// Within the limits, but near one.
     Near,
-    /// Outside them.
+    /// Outside the limits.
     Failed,
 }
 
@@ -93,7 +95,7 @@ impl ImageLimits {
     /// The highest gray level.
     pub const WHITE: f32 = 255.0;
 
-    /// The limits that an image meets if it meets both.
+    /// Returns the intersection of two sets of limits.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let min = Measures {
@@ -105,14 +107,15 @@ impl ImageLimits {
         Self { min, max_brightness, checks_crops: self.checks_crops || other.checks_crops }
     }
 
-    /// Compares an image's measures with them.
+    /// Compares an image's measures with the limits.
     #[must_use]
     pub fn check(&self, measures: Measures) -> ImageReport {
         let Self { min, max_brightness: max, .. } = *self;
         let of_range = (max - min.brightness) * NEAR_OF_RANGE;
-        // Towards white there is less and less room: a limit there lies close to its images.
+        // The margin shrinks towards white, where a limit is necessarily close to the brightness of good images.
         let of_brightness = |limit: f32| (limit * NEAR).min(of_range).min((Self::WHITE - limit) / 2.0);
-        // Each with the room that is left, and the room below which it is near. Wrong light also spoils the later ones.
+        // Each row has the cause, the limit, the remaining margin, and the margin that counts as near. Brightness comes
+        // first, because bad lighting also degrades contrast and sharpness.
         let rows = [
             (
                 Cause::TooDark,
@@ -124,8 +127,9 @@ impl ImageLimits {
             (Cause::NoContrast, min.contrast, measures.contrast - min.contrast, min.contrast * NEAR),
             (Cause::OutOfFocus, min.sharpness, measures.sharpness - min.sharpness, min.sharpness * NEAR),
         ];
-        let failed = rows.iter().find(|(_, _, room, _)| *room < 0.0).map(|row| (CheckState::Failed, row));
-        let near = || rows.iter().find(|(_, _, room, near)| room < near).map(|row| (CheckState::Near, row));
+        let failed = rows.iter().find(|(_, _, margin, _)| *margin < 0.0).map(|row| (CheckState::Failed, row));
+        let near =
+            || rows.iter().find(|(_, _, margin, near)| margin < near).map(|row| (CheckState::Near, row));
         match failed.or_else(near) {
             Some((state, &(cause, limit, ..))) => {
                 ImageReport { measures, state, cause: Some(cause), limit: Some(limit) }
@@ -155,10 +159,10 @@ impl ImageReport {
 }
 
 impl Cause {
-    /// All of them.
+    /// Every cause.
     pub const ALL: [Self; 4] = [Self::TooDark, Self::TooBright, Self::NoContrast, Self::OutOfFocus];
 
-    /// For a person.
+    /// Returns a human-readable description.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {

@@ -1,47 +1,47 @@
-//! Requests about jobs between gateways, where each answers for the jobs of all, and between those that keep copies.
+//! Job messages between gateways: forwarded requests, so that any gateway can serve any job, and replication tunnels.
 
 use serde::{Deserialize, Serialize};
 
-/// A request that a gateway passes on to the member that keeps what it asks for.
+/// An HTTP request that a gateway forwards to the member that stores the job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobsRequest {
     /// `GET` or `POST`.
     pub method: String,
-    /// Path and query, as they came over HTTP.
+    /// The path and query of the original HTTP request.
     pub target: String,
-    /// Who asks, as jobs keep it: the id of an API key (8 bytes) or that in a certificate (16); none is somebody without.
+    /// The caller, encoded as a job's owner: an API key id (8 bytes), a certificate's id (16), or empty if anonymous.
     #[serde(with = "serde_bytes")]
     pub owner: Vec<u8>,
-    /// Whether that is an operator, who sees the jobs of all.
+    /// Whether the caller is an operator, with access to all jobs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub operator: bool,
 }
 
-/// The answer to it. Its body is the payload.
+/// The response to a [`JobsRequest`]. The payload holds the body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobsAnswer {
     /// The HTTP status.
     pub status: u16,
-    /// Names and values.
+    /// The HTTP headers, as names and values.
     pub headers: Vec<(String, String)>,
 }
 
 /// The params of `jobs.engine.connect`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineConnectParams {
-    /// Which server, by its number: its place among the members that the settings name, from 1. The called member refuses
-    /// if it runs another one: the two may have different settings for a moment.
+    /// The server's position among the members listed in the settings, from 1. The callee rejects the call if it runs a
+    /// different server, since the two members' settings may briefly differ.
     pub server: u8,
-    /// Which of its ports.
+    /// The port to connect to.
     pub port: EnginePort,
 }
 
-/// A port of a server that keeps copies of jobs.
+/// A port of a job replication server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EnginePort {
-    /// For those that have jobs copied.
+    /// The port for gateways that replicate their jobs.
     Clients,
-    /// For the other servers.
+    /// The port for the other servers.
     Routes,
 }

@@ -1,28 +1,31 @@
-//! API keys: what a cluster knows of the clients that come over HTTP without a certificate.
+//! API keys, which authenticate HTTP clients that have no certificate.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use crate::{gateway_method, method};
 
-/// Keys that a cluster can have at one time: their list is part of the trust list, which must fit an answer.
+/// The maximum number of keys in a cluster. They are included in the trust list, which must fit in a response.
 pub const API_KEYS_MAX: usize = 1024;
 
-/// All keys of a cluster together, in bytes of a trust list: with as many revocations as there can be they fit an answer.
-/// So many keys with 400 bytes each; one with the usual patterns has about 180.
+/// The maximum encoded size of all keys in a trust list, which must fit in a response even with the maximum number of
+/// revocations.
+///
+/// This allows [`API_KEYS_MAX`] keys of 400 bytes each. A key with typical patterns takes about 180.
 pub const API_KEYS_BYTES_MAX: usize = 400 << 10;
 
-/// Keys that are remembered as revoked. The oldest is forgotten first: it has long gone from every list by then.
+/// The maximum number of revoked keys on record. The oldest is dropped first: by then, no trust list contains it.
 pub const API_KEYS_REVOKED_MAX: usize = 2048;
 
-/// Patterns of models or methods that one key can have.
+/// The maximum number of model or method patterns per key.
 pub const API_KEY_PATTERNS_MAX: usize = 16;
 
-/// Longest pattern, in bytes: that of the longest model name.
+/// The maximum length of a pattern, in bytes, which equals that of a model name.
 pub const API_KEY_PATTERN_BYTES_MAX: usize = 128;
 
-/// Methods that a key has only where it names them: no `*` stands for them. A key that may do everything with models, or
-/// that was made before there were these, empties no machine and lets none in.
+/// Methods that a key must list explicitly, because no `*` matches them.
+///
+/// So a key with full access to models, or one that predates these methods, can neither drain a machine nor enrol one.
 pub const NAMED_METHODS: [&str; 12] = [
     method::MEMBER_CORDON,
     method::MEMBER_UNDRAIN,
@@ -38,88 +41,89 @@ pub const NAMED_METHODS: [&str; 12] = [
     gateway_method::STATIONS_MANAGE,
 ];
 
-/// To bring models into the cluster by HTTP; no method of a call.
+/// The API key permission to push models over HTTP. It is not a callable method.
 pub const API_KEY_PUSH: &str = "repository.push";
 
 /// Entry of a key's `methods` that keeps its requests and jobs from upstreams. It allows no method.
 ///
-/// It is no field of [`ApiKey`], because a CA host of an earlier release drops unknown fields when it signs the next trust
-/// list, and keeps `methods` as they are.
+/// It is not a field of [`ApiKey`], because a CA host of an earlier release drops unknown fields when it signs the next
+/// trust list, and keeps `methods` as they are.
 pub const API_KEY_LOCAL_ONLY: &str = "local-only";
 
-/// One API key, as every gateway knows it. Travels in the [`TrustList`](crate::TrustList), so that it is signed by the
-/// authority and reaches every member within seconds. There is no secret in it: the key itself is 256 random bits, of
-/// which only the hash is kept.
+/// An API key, as stored on every gateway.
+///
+/// Keys are distributed in the [`TrustList`](crate::TrustList), so they are signed by the CA and reach every member
+/// within seconds. This record holds no secret: the key itself is 256 random bits, of which only the hash is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {
-    /// The public part of the key, by which it is found and named.
+    /// The key's public id, used for lookup and display.
     pub id: ByteArray<8>,
     /// SHA-256 over `lineside api key v1`, a zero byte, and the key's 32 secret bytes.
     pub hash: ByteArray<32>,
-    /// Its name for people.
+    /// The key's display name.
     pub name: String,
-    /// Models that it may use: names, or patterns with `*`.
+    /// Models that the key may use: names, or patterns with `*`.
     pub models: Vec<String>,
-    /// Methods that it may use: names such as `infer`, or patterns with `*`. May also hold [`API_KEY_LOCAL_ONLY`].
+    /// Methods that the key may use: names such as `infer`, or patterns with `*`. May also hold [`API_KEY_LOCAL_ONLY`].
     pub methods: Vec<String>,
-    /// When it ends, in seconds since 1970; `None` never.
+    /// When the key expires, in seconds since 1970; `None` if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// Requests per second, instead of the gateway's own limit.
+    /// The rate limit in requests per second, which overrides the gateway's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
-    /// Requests at once, instead of the gateway's own limit. Only beside `rate`.
+    /// The burst size, which overrides the gateway's. Requires `rate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
 }
 
-/// A key that was taken back. Lists name it as long as a copy of the authority, kept for a while, could bring it back.
+/// A revoked key. It stays in the trust list for as long as restoring a backup of the CA could reinstate the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RevokedApiKey {
-    /// When it was taken back, in seconds since 1970.
+    /// When the key was revoked, in seconds since 1970.
     pub at: u64,
-    /// Its public part.
+    /// The key's public id.
     pub id: ByteArray<8>,
-    /// When it would have ended by itself, in seconds since 1970; `None` never.
+    /// When the key would have expired, in seconds since 1970; `None` if never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<u64>,
 }
 
 impl ApiKey {
-    /// Whether its time is over.
+    /// Whether the key has expired.
     #[must_use]
     pub fn is_over(&self, now: u64) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
 
-    /// Whether it may use a method.
+    /// Whether the key may call `method`.
     #[must_use]
     pub fn may_call(&self, method: &str) -> bool {
         self.methods.iter().any(|pattern| allows_method(pattern, method))
     }
 
-    /// Whether its requests and jobs must not leave for an upstream.
+    /// Whether the key's requests and jobs must not be sent to an upstream.
     #[must_use]
     pub fn is_local_only(&self) -> bool {
         self.methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY)
     }
 
-    /// Whether it may use a model.
+    /// Whether the key may use `model`.
     #[must_use]
     pub fn may_use(&self, model: &str) -> bool {
         self.models.iter().any(|pattern| matches_pattern(pattern, model))
     }
 }
 
-/// Whether a pattern of a key's methods allows this one.
+/// Whether one of a key's method patterns allows `method`.
 #[must_use]
 pub fn allows_method(pattern: &str, method: &str) -> bool {
     if NAMED_METHODS.contains(&method) { pattern == method } else { matches_pattern(pattern, method) }
 }
 
-/// Whether a text is what a pattern says: `*` stands for any characters, or none, and everything else for itself.
+/// Whether `text` matches `pattern`, in which `*` matches zero or more characters and everything else is literal.
 ///
-/// Takes time in proportion to both: each piece between two stars is looked for once, from where the last one ended.
+/// Runs in linear time: each literal between two stars is searched for once, starting where the previous one ended.
 #[must_use]
 pub fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
@@ -127,7 +131,7 @@ pub fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some(text) = text.strip_prefix(first).and_then(|text| text.strip_suffix(last)) else { return false };
     let mut left = Some(text);
     for piece in middle.split('*').filter(|piece| !piece.is_empty()) {
-        left = left.and_then(|text| text.split_once(piece)).map(|(_, behind)| behind);
+        left = left.and_then(|text| text.split_once(piece)).map(|(_, after)| after);
     }
     left.is_some()
 }
@@ -138,13 +142,13 @@ mod tests {
 
     use super::*;
 
-    /// The same by trying everything.
-    fn plainly(pattern: &[u8], text: &[u8]) -> bool {
+    /// A backtracking reference implementation of [`matches_pattern`].
+    fn matches_naively(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),
-            Some((b'*', rest)) => (0..=text.len()).any(|from| plainly(rest, &text[from..])),
+            Some((b'*', rest)) => (0..=text.len()).any(|from| matches_naively(rest, &text[from..])),
             Some((byte, rest)) => {
-                text.split_first().is_some_and(|(first, text)| first == byte && plainly(rest, text))
+                text.split_first().is_some_and(|(first, text)| first == byte && matches_naively(rest, text))
             }
         }
     }
@@ -202,7 +206,7 @@ mod tests {
     proptest! {
         #[test]
         fn patterns_mean_what_trying_everything_finds(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
-            prop_assert_eq!(matches_pattern(&pattern, &text), plainly(pattern.as_bytes(), text.as_bytes()));
+            prop_assert_eq!(matches_pattern(&pattern, &text), matches_naively(pattern.as_bytes(), text.as_bytes()));
         }
     }
 }

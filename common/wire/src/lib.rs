@@ -1,6 +1,6 @@
-//! The language between members.
+//! The wire protocol between members.
 //!
-//! A stream carries frames both ways. A reply comes on the stream of its request, matched by id.
+//! A stream carries frames in both directions. A response is sent on the stream of its request, and matched by id.
 //!
 //! ```text
 //! | head | MessagePack document | tensor bytes |    both lengths checked against limits before reading on
@@ -9,7 +9,7 @@
 //! The documents are JSON-RPC 2.0's objects in MessagePack; tensors follow them as raw little-endian bytes,
 //! each 64-byte aligned, so that neither end copies or re-encodes them. `docs/PROTOCOL.md` specifies all of it.
 //!
-//! This crate knows no socket, no runtime, no model.
+//! This crate depends on no socket, runtime or model.
 
 mod activity;
 mod address;

@@ -2,20 +2,20 @@
 //!
 //! A node grants it only to a member's call that has both [`CallContext::LINE`] and the params of [`LineParams`]. The
 //! first is cheap to look for. The second is the proof: a gateway of an earlier release passes a client's affinity on,
-//! but encodes the params anew, without the members that it does not know.
+//! but encodes the params again, dropping unknown fields.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{CallContext, GeneratedItem, InferParams, decode_part};
 
-/// Response parameter: a part was inspected while the node had this call, so its latency says nothing about the node.
+/// Response parameter: a part was inspected while the node had this call, so its latency is not representative.
 pub const YIELDED_PARAMETER: &str = "yielded_to_line";
 
 impl CallContext {
     /// As `affinity`, this marks a call with line priority. Only a gateway sets it, and drops it from a client's call.
     pub const LINE: &str = "\0line";
 
-    /// Whether it has that mark.
+    /// Whether the call is marked with [`Self::LINE`].
     #[inline]
     #[must_use]
     pub fn is_line(&self) -> bool {
@@ -32,13 +32,13 @@ pub struct LineParams<'a> {
 }
 
 impl<'a> LineParams<'a> {
-    /// Adds the member `line`.
+    /// Adds the field `line`.
     #[must_use]
     pub const fn new(params: &'a InferParams) -> Self {
         Self { params, line: true }
     }
 
-    /// Whether encoded params have that member.
+    /// Whether encoded params have the field `line`.
     #[must_use]
     pub fn is_in(params: &[u8]) -> bool {
         #[derive(Deserialize)]
@@ -58,13 +58,13 @@ pub struct YieldedItem<'a> {
 }
 
 impl<'a> YieldedItem<'a> {
-    /// Adds the member `yielded_to_line`.
+    /// Adds the field `yielded_to_line`.
     #[must_use]
     pub const fn new(item: &'a GeneratedItem) -> Self {
         Self { item, yielded_to_line: true }
     }
 
-    /// Whether an encoded item has that member.
+    /// Whether an encoded item has the field `yielded_to_line`.
     #[must_use]
     pub fn is_in(item: &[u8]) -> bool {
         #[derive(Deserialize)]

@@ -1,7 +1,7 @@
-//! Shortens lists of models to what a document may hold.
+//! Shortens model lists to fit in a document.
 //!
-//! A list must never be the frame that breaks a stream. What balancers go by (name, version, state, slots) stays the
-//! longest; inputs, outputs and engines go first, and are had of the node by `models.get`.
+//! An oversized list must never break a stream. The fields that balancers need (name, version, state, slots) are kept
+//! longest. Inputs, outputs and engines are dropped first, and can be fetched from the node with `models.get`.
 
 use std::{
     collections::BTreeSet,
@@ -12,23 +12,23 @@ use serde::Serialize;
 
 use crate::{EngineInfo, MemberState, MembersResult, ModelInfo, SharedModels, TaskInfo};
 
-/// Most bytes of a list of models in a request, whose document ends at 64 KiB: a greeting has one.
+/// The maximum size of a model list in a request, such as a greeting. A request's document is limited to 64 KiB.
 pub const REQUEST_LIST_BYTES_MAX: usize = 48 << 10;
 
-/// Most bytes of a list of models in an answer, whose document ends at 2 MiB.
+/// The maximum size of a model list in a response, whose document is limited to 2 MiB.
 pub const ANSWER_LIST_BYTES_MAX: usize = 1536 << 10;
 
-/// Most characters that are left of a reason in a list that has no room for all of it.
+/// In a shortened list, a model's `reason` is truncated to this many characters.
 const REASON_CHARS_MAX: usize = 160;
 
-/// Shortens a list of models to so many bytes: first what is said of the last ones, then the last ones themselves. Gives
-/// whether all of it is left.
+/// Shortens a model list to `bytes_max`, by dropping details of the last models, and then the last models themselves.
+/// Returns whether the list is unchanged.
 pub fn shorten_models(models: &mut Vec<ModelInfo>, bytes_max: usize) -> bool {
     let mut sizes: Vec<usize> = models.iter().map(document_bytes).collect();
     if sizes.iter().sum::<usize>() <= bytes_max {
         return true;
     }
-    // Only people read the settings of tasks, and they are most of a model's bytes: the last ones go first.
+    // Task settings are only for display, and make up most of a model's size. Drop them first, from the end.
     let mut excess = sizes.iter().sum::<usize>() - bytes_max;
     for (model, size) in models.iter_mut().zip(&mut sizes).rev() {
         drop_task_settings(model);
@@ -57,26 +57,26 @@ pub fn shorten_models(models: &mut Vec<ModelInfo>, bytes_max: usize) -> bool {
     false
 }
 
-/// Shortens a member list to so many bytes: what several nodes say of a model is told by the first of them.
+/// Shortens a member list to `bytes_max`. If several nodes describe the same model, the first keeps the details.
 pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
     if document_bytes(list) <= bytes_max {
         return;
     }
-    // Nobody sends calls by it.
+    // Routing does not need the shared models.
     let members = list.members.iter_mut().filter_map(|row| row.member.as_mut());
     for shared in members.filter_map(|member| member.shared.as_mut()) {
-        // That it shares stays: whoever brings a model in looks for such a member.
+        // Stays `Some`, because a client that pushes a model looks for a member that shares.
         **shared = SharedModels::default();
     }
     if document_bytes(list) <= bytes_max {
         return;
     }
-    let mut told = BTreeSet::new();
+    let mut described = BTreeSet::new();
     for model in
         list.members.iter_mut().filter_map(|row| row.member.as_mut()).flat_map(|member| &mut member.models)
     {
-        let knows = !model.inputs.is_empty() || !model.outputs.is_empty();
-        if !knows || !told.insert((model.name.clone(), model.version)) {
+        let has_details = !model.inputs.is_empty() || !model.outputs.is_empty();
+        if !has_details || !described.insert((model.name.clone(), model.version)) {
             *model = head(model);
         }
     }
@@ -96,10 +96,10 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
     if all <= bytes_max {
         return;
     }
-    // Who are the members is what callers connect by. So each names as many of its models as there is room for.
-    let of_models = |member: &MemberState| member.models.iter().map(document_bytes).sum::<usize>();
+    // Callers need every member in order to connect, so each member gets an equal share of the space for its models.
+    let models_bytes = |member: &MemberState| member.models.iter().map(document_bytes).sum::<usize>();
     let members = || list.members.iter().filter_map(|row| row.member.as_ref());
-    let rest = all.saturating_sub(members().map(of_models).sum());
+    let rest = all.saturating_sub(members().map(models_bytes).sum());
     let share = bytes_max.saturating_sub(rest) / members().count().max(1);
     for member in list.members.iter_mut().filter_map(|row| row.member.as_mut()) {
         shorten_models(&mut member.models, share);
@@ -119,7 +119,7 @@ fn is_output_needed(task: &TaskInfo) -> bool {
     })
 }
 
-/// What callers go by.
+/// Reduces a model's description to the fields that callers route by.
 fn head(model: &ModelInfo) -> ModelInfo {
     let engine = model.engine.as_ref().filter(|engine| {
         let EngineInfo { on_demand, stateful, isolation, text, rollout, tasks, .. } = engine.as_ref();
@@ -169,7 +169,7 @@ fn head(model: &ModelInfo) -> ModelInfo {
     }
 }
 
-/// Bytes that a value takes in a document.
+/// Returns the encoded size of `value`, in bytes.
 fn document_bytes<T: Serialize>(value: &T) -> usize {
     let mut count = Count(0);
     let mut serializer = rmp_serde::Serializer::new(&mut count).with_struct_map();
@@ -177,7 +177,7 @@ fn document_bytes<T: Serialize>(value: &T) -> usize {
     count.0
 }
 
-/// Counts what is written, and keeps nothing of it.
+/// A writer that counts bytes and discards them.
 struct Count(usize);
 
 impl Write for Count {
@@ -257,7 +257,7 @@ mod tests {
         assert!(models.iter().all(|model| task(model).section == TaskInfo::TABLE));
     }
 
-    /// A list of 256 members with as many models each, whose names are so long.
+    /// Builds a list of 256 members with `models` models each, whose names are padded by `name_length`.
     fn members(models: usize, name_length: usize) -> MembersResult {
         let named = |of: usize, number: usize| ModelInfo {
             name: format!("{of}-{number}-{}", "x".repeat(name_length)).parse().unwrap(),

@@ -14,27 +14,27 @@ use crate::{
     strict::{self, DEPTH_MAX, InvalidDocument},
 };
 
-/// Most calls in one batch frame.
+/// The maximum number of calls in a batch frame.
 pub const BATCH_ENTRIES_MAX: usize = 64;
 
-/// Why a document is no message. The frame's borders are intact, so the stream goes on.
+/// A document that is not a valid message. The frame boundaries are intact, so the stream remains usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
     /// The document breaks a rule of strict MessagePack.
     #[error("invalid document: {0}")]
     Document(#[from] InvalidDocument),
-    /// A member that the kind needs is absent.
+    /// A member that the frame kind requires is missing.
     #[error("the member {0:?} is missing")]
     MissingMember(&'static str),
-    /// A member that the kind does not have.
+    /// A member that the frame kind does not allow.
     #[error("unknown member {0:?}")]
     UnknownMember(String),
     /// A member of the wrong type.
     #[error("the member {member:?} is not valid: {reason}")]
     InvalidMember {
-        /// Its name.
+        /// The member's name.
         member: &'static str,
-        /// What the decoder says.
+        /// The decoder's error message.
         reason: String,
     },
     /// A fault number that this version does not know.
@@ -46,7 +46,7 @@ pub enum InvalidMessage {
 }
 
 impl InvalidMessage {
-    /// What the sender is told: bytes that are no document, or a document that is no message.
+    /// Returns the code to respond with, which distinguishes a malformed document from an invalid message.
     #[must_use]
     pub const fn fault_code(&self) -> FaultCode {
         match self {
@@ -64,49 +64,49 @@ impl InvalidMessage {
 /// A decoded message. Params, results and items stay bytes until the method is known.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message<'a> {
-    /// A call that wants an answer.
+    /// A call that expects a response.
     Request {
-        /// Matches the answer to it.
+        /// The id that matches the response to this request.
         id: RequestId,
-        /// Which method.
+        /// The method's name.
         method: &'a str,
-        /// Deadline, attempt, trace.
+        /// The call's timeout, attempt number and trace context.
         context: CallContext,
         /// The params, checked but not decoded.
         params: &'a [u8],
     },
-    /// A call that wants none.
+    /// A call that expects no response.
     Notification {
-        /// Which method.
+        /// The method's name.
         method: &'a str,
         /// The params, checked but not decoded.
         params: &'a [u8],
     },
-    /// An answer.
+    /// A successful response.
     Response {
-        /// The request that it answers.
+        /// The id of the request.
         id: RequestId,
         /// The result, checked but not decoded.
         result: &'a [u8],
-        /// Who answered and how long it took.
+        /// The node that served the call, and its timings.
         report: Option<RunReport>,
     },
     /// A typed error.
     Error {
-        /// The request that it answers; absent when that could not be read.
+        /// The id of the request; absent if it could not be decoded.
         id: Option<RequestId>,
-        /// What failed.
+        /// The failure.
         fault: Fault,
-        /// The node that answered, and what the run cost.
+        /// The node that served the call, and its timings.
         report: Option<RunReport>,
     },
-    /// A part of a streamed result.
+    /// An item of a streamed result.
     Item {
-        /// The request that it belongs to.
+        /// The id of the request.
         id: RequestId,
-        /// Its number, from 0 without gaps.
+        /// The item's sequence number, from 0 without gaps.
         number: u64,
-        /// The part, checked but not decoded.
+        /// The item, checked but not decoded.
         item: &'a [u8],
     },
     /// Several requests and notifications, in order. They carry no tensors.
@@ -136,7 +136,7 @@ impl<'a> Message<'a> {
     /// Decodes the document of a frame.
     ///
     /// # Errors
-    /// The document breaks strict MessagePack, or is not what its kind says. The stream can go on.
+    /// The document is not strict MessagePack, or does not match the frame kind. The stream remains usable.
     pub fn decode(kind: FrameKind, document: &'a [u8]) -> Result<Self, InvalidMessage> {
         if kind == FrameKind::Batch {
             let entries = strict::elements(document, BATCH_ENTRIES_MAX)?;
@@ -155,32 +155,32 @@ impl<'a> Message<'a> {
     }
 }
 
-/// A part of a message as bytes that outlive it: shared with the frame's document, in which it lies. Params that the sender
-/// left out lie in none.
+/// Returns a message's params, result or item as `Bytes` that share the buffer of `document`. Omitted params are not in
+/// the document, and yield a static empty map.
 #[must_use]
 pub fn shared_part(document: &Bytes, part: &[u8]) -> Bytes {
     if part == NO_PARAMS { Bytes::from_static(NO_PARAMS) } else { document.slice_ref(part) }
 }
 
-/// Decodes params, a result or an item into the type that its method has.
+/// Decodes params, a result or an item into the method's type.
 ///
 /// # Errors
-/// The bytes are not that type; the text names the field.
+/// The bytes do not encode a `T`. The fault's message names the field.
 #[inline(never)] // So that other crates link to the instances of `decoders.rs`.
 pub fn decode_part<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     decode(bytes)
         .map_err(|reason| Fault::new(FaultCode::InvalidParams, format!("params: {}", shortened(&reason))))
 }
 
-/// Decodes the bytes of one value; the walk over its message has checked that nothing follows it and no key is twice.
-/// The depth is bounded here too, so that bytes from elsewhere cannot exhaust the stack.
+/// Decodes one value. Validation of its message has already ruled out trailing bytes and duplicate keys. The depth is
+/// bounded here too, so that unvalidated bytes cannot overflow the stack.
 fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
     let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
     decoder.set_max_depth(DEPTH_MAX);
     T::deserialize(&mut decoder).map_err(|error| error.to_string())
 }
 
-/// The members of a message, each at most once, none that its kind does not have.
+/// The undecoded members of a message. Each occurs at most once, and only if the frame kind allows it.
 #[derive(Default)]
 struct Members<'a> {
     id: Option<&'a [u8]>,
@@ -198,8 +198,8 @@ impl<'a> Members<'a> {
     fn read(kind: FrameKind, document: &'a [u8]) -> Result<Self, InvalidMessage> {
         let mut members = Self::default();
         let mut unknown = None;
-        strict::members(document, |name, value| match members.place(kind, name) {
-            Some(place) => *place = Some(value),
+        strict::members(document, |name, value| match members.slot(kind, name) {
+            Some(slot) => *slot = Some(value),
             None => unknown = unknown.or(Some(name)),
         })?;
         match unknown {
@@ -210,9 +210,9 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Where a member goes; `None` if a message of this kind has no such member.
+    /// Returns the field for the member `name`; `None` if this kind of message has no such member.
     #[inline]
-    fn place(&mut self, kind: FrameKind, name: &[u8]) -> Option<&mut Option<&'a [u8]>> {
+    fn slot(&mut self, kind: FrameKind, name: &[u8]) -> Option<&mut Option<&'a [u8]>> {
         use FrameKind::{Error, Item, Notification, Request, Response};
         Some(match (name, kind) {
             (b"id", Request | Response | Error | Item) => &mut self.id,
@@ -293,7 +293,7 @@ pub struct EncodedFrame {
 }
 
 impl EncodedFrame {
-    /// The frame of a request.
+    /// Encodes a request.
     pub fn request<P: Serialize>(
         id: RequestId,
         method: &str,
@@ -313,7 +313,7 @@ impl EncodedFrame {
         })
     }
 
-    /// A notification.
+    /// Encodes a notification.
     pub fn notification<P: Serialize>(method: &str, params: &P) -> Self {
         Self::build(FrameKind::Notification, PayloadBuilder::new(), 2, |document| {
             document.member("method", method);
@@ -321,7 +321,7 @@ impl EncodedFrame {
         })
     }
 
-    /// An answer.
+    /// Encodes a response.
     pub fn response<R: Serialize>(
         id: RequestId,
         result: &R,
@@ -338,7 +338,7 @@ impl EncodedFrame {
         })
     }
 
-    /// A typed error. `id` is `None` when the request's could not be read.
+    /// Encodes an error response. `id` is `None` if the request's id could not be decoded.
     pub fn error(id: Option<RequestId>, fault: &Fault, report: Option<&RunReport>) -> Self {
         let members = 2 + u8::from(report.is_some());
         let error = ErrorObject {
@@ -359,7 +359,7 @@ impl EncodedFrame {
         })
     }
 
-    /// A part of a streamed result.
+    /// Encodes an item of a streamed result.
     pub fn item<I: Serialize>(id: RequestId, number: u64, item: &I, payload: PayloadBuilder) -> Self {
         Self::build(FrameKind::Item, payload, 3, |document| {
             document.member("id", &id);
@@ -368,7 +368,7 @@ impl EncodedFrame {
         })
     }
 
-    /// A batch of the given requests and notifications, which must be without payload.
+    /// Encodes a batch of requests and notifications, which must have no payload.
     #[must_use]
     pub fn batch(calls: &[Self]) -> Self {
         let count = u32::try_from(calls.len()).unwrap_or(u32::MAX);
@@ -380,13 +380,13 @@ impl EncodedFrame {
         document.finish(FrameKind::Batch, PayloadBuilder::new())
     }
 
-    /// All bytes of the frame: head, document and payload.
+    /// Returns the total size of the head, document and payload, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.start.len() + self.payload.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Never: a frame has at least its head.
+    /// Always false: a frame has at least its head.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false
@@ -405,12 +405,12 @@ impl EncodedFrame {
     }
 }
 
-/// A document under construction, with room for the head before it.
+/// A document under construction, with space reserved for the frame head.
 ///
 /// A `Vec`, whose writes are inlined: most are of a single byte.
 struct Document(Vec<u8>);
 
-/// Room for the document of a small call, so that it is written without growing.
+/// The initial capacity of a document, which fits a small call without reallocating.
 const DOCUMENT_BYTES_USUAL: usize = 512;
 
 /// MessagePack's markers of a map of up to 15 entries and of a text of up to 31 bytes, without the length.
@@ -435,7 +435,7 @@ impl Document {
     }
 
     fn finish(mut self, kind: FrameKind, payload: PayloadBuilder) -> EncodedFrame {
-        // Our own documents and payloads are far below 4 GiB; a longer one is refused by every receiver's limit.
+        // Our own documents and payloads are far below 4 GiB; a longer one is rejected by every receiver's limit.
         let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
         let head = FrameHead {
             kind,
@@ -447,7 +447,7 @@ impl Document {
     }
 }
 
-/// Checks a document without decoding it: what a fuzzer and a proxy need.
+/// Validates a document without decoding it, for fuzzers and proxies.
 ///
 /// # Errors
 /// The document breaks strict MessagePack.

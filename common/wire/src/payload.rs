@@ -1,14 +1,14 @@
-//! The raw bytes behind a document: tensors one after another, each at a multiple of 64 bytes.
+//! The raw bytes that follow a document: consecutive tensors, each aligned to 64 bytes.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-/// Alignment of every tensor within a payload, and of a payload in memory: a cache line, and what ONNX Runtime
-/// and AVX-512 loads like best.
+/// Alignment of every tensor within a payload, and of a payload in memory: a cache line, and optimal for ONNX Runtime
+/// and AVX-512 loads.
 pub const TENSOR_ALIGN: usize = 64;
 
 static PADDING: [u8; TENSOR_ALIGN] = [0; TENSOR_ALIGN];
 
-/// `length` rounded up to the next tensor's place; `None` when that does not fit.
+/// Rounds `length` up to a multiple of [`TENSOR_ALIGN`]; `None` on overflow.
 #[must_use]
 pub const fn aligned_len(length: usize) -> Option<usize> {
     length.checked_next_multiple_of(TENSOR_ALIGN)
@@ -16,7 +16,7 @@ pub const fn aligned_len(length: usize) -> Option<usize> {
 
 /// Gathers tensors into a payload without copying them.
 ///
-/// Padding goes between tensors, never behind the last one.
+/// Padding goes between tensors, never after the last one.
 #[derive(Clone, Debug, Default)]
 pub struct PayloadBuilder {
     chunks: Vec<Bytes>,
@@ -30,13 +30,13 @@ impl PayloadBuilder {
         Self::default()
     }
 
-    /// Appends one tensor, padded to its place.
+    /// Appends one tensor, preceded by alignment padding.
     pub fn push(&mut self, tensor: Bytes) {
         self.push_pieces([tensor]);
     }
 
-    /// Appends one tensor that lies in several pieces: the length of a BYTES element can so be put before it without
-    /// copying it.
+    /// Appends one tensor that consists of several pieces. This lets a BYTES element get its length prefix without
+    /// being copied.
     pub fn push_pieces(&mut self, pieces: impl IntoIterator<Item = Bytes>) {
         let padding = self.length.next_multiple_of(TENSOR_ALIGN) - self.length;
         if padding > 0 {
@@ -64,14 +64,14 @@ impl PayloadBuilder {
     }
 }
 
-/// A buffer for a payload that is being received: its first byte lies at a multiple of [`TENSOR_ALIGN`].
+/// A receive buffer for a payload, aligned to [`TENSOR_ALIGN`].
 ///
-/// Memory is reserved at once but touched only as bytes arrive, so a peer that announces much and sends nothing
-/// costs address space and no memory.
+/// Memory is reserved at once but touched only as bytes arrive, so a peer that announces a large payload and sends
+/// nothing costs only address space.
 #[derive(Debug)]
 pub struct AlignedBuffer {
     bytes: BytesMut,
-    wanted: usize,
+    expected_length: usize,
 }
 
 impl AlignedBuffer {
@@ -79,22 +79,22 @@ impl AlignedBuffer {
     #[must_use]
     pub fn with_length(length: usize) -> Self {
         if length == 0 {
-            return Self { bytes: BytesMut::new(), wanted: 0 }; // Most messages have no tensors.
+            return Self { bytes: BytesMut::new(), expected_length: 0 }; // Most messages have no tensors.
         }
         let mut bytes = BytesMut::with_capacity(length + TENSOR_ALIGN - 1);
         let skipped = bytes.as_ptr().align_offset(TENSOR_ALIGN);
         bytes.resize(skipped, 0);
         bytes.advance(skipped);
-        Self { bytes, wanted: length }
+        Self { bytes, expected_length: length }
     }
 
     /// How many bytes are still missing.
     #[must_use]
     pub fn missing(&self) -> usize {
-        self.wanted - self.bytes.len()
+        self.expected_length - self.bytes.len()
     }
 
-    /// Appends what fits of `chunk` and gives back how much that was.
+    /// Appends as much of `chunk` as fits, and returns the number of bytes appended.
     pub fn fill(&mut self, chunk: &[u8]) -> usize {
         let taken = chunk.len().min(self.missing());
         self.bytes.extend_from_slice(&chunk[..taken]);
@@ -107,7 +107,7 @@ impl AlignedBuffer {
         self.bytes.freeze()
     }
 
-    /// A copy of `bytes` that lies aligned.
+    /// Returns an aligned copy of `bytes`.
     #[must_use]
     pub fn copy_of(bytes: &[u8]) -> Bytes {
         let mut buffer = Self::with_length(bytes.len());

@@ -1,4 +1,5 @@
-//! What nodes tell gateways about predictions, so that a route can judge one and choose a model to replace it.
+//! Prediction metadata that nodes report to gateways, so that a route can assess a prediction and pick a fallback
+//! model.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image_check::ImageLimits;
 
-/// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); further ones may come.
+/// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); more may be added.
 pub mod task_kind {
     #![expect(missing_docs, reason = "each value is its own description")]
 
@@ -26,44 +27,45 @@ pub mod task_kind {
 /// Parameters by which a prediction comes with scores that its document may omit. They never change the document.
 /// Released nodes, and models to which they do not apply, ignore them.
 pub mod score_report {
-    /// Of a request, true: asks a classifier of images or texts for [`CONFIDENCE`].
+    /// Boolean request parameter: makes an image or text classifier report [`CONFIDENCE`].
     pub const WANTS_CONFIDENCE: &str = "report_confidence";
-    /// Of a request, a number: the lowest score that is wanted in [`SCORES`].
+    /// Numeric request parameter: the lowest score to include in [`SCORES`].
     pub const SCORES_MIN: &str = "report_scores_min";
-    /// Of a request, a number: the highest score that is wanted in [`SCORES`].
+    /// Numeric request parameter: the highest score to include in [`SCORES`].
     pub const SCORES_MAX: &str = "report_scores_max";
-    /// Of a response, a number from 0 to 1: the probability of the least certain decision.
+    /// Response parameter from 0 to 1: the probability of the least certain decision.
     pub const CONFIDENCE: &str = "confidence";
-    /// Of a response, text: the scores of boxes or entities, separated by commas, or [`INCOMPLETE`].
+    /// String response parameter: the scores of boxes or entities, separated by commas, or [`INCOMPLETE`].
     pub const SCORES: &str = "candidate_scores";
     /// The value of [`SCORES`] where there are too many, or they cannot be read.
     pub const INCOMPLETE: &str = "incomplete";
 }
 
-/// What the results of a task hold.
+/// Describes the results of a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TaskOutput {
-    /// How many different labels it has; 0 where they have no names.
+    /// The number of distinct labels; 0 if the labels are unnamed.
     pub labels: u32,
     /// The [`fingerprint`] of the sorted set of labels; empty where they have no names.
     pub labels_hash: String,
-    /// The words for pass and fail; empty where it gives no verdict.
+    /// The words for pass and fail; empty if the model gives no verdict.
     pub verdicts: Vec<String>,
-    /// What a classifier's scores are: one of the constants of this type; empty where that is unknown.
+    /// The kind of a classifier's scores: `exclusive`, `independent`, `raw` or `none`; empty if unknown.
     pub scores: String,
-    /// What each box also has: `polygons`, `keypoints` or `rotated`; else empty.
+    /// The additional field of each box: `polygons`, `keypoints` or `rotated`; empty if there is none.
     pub box_field: String,
     /// The length of a text's embedding; 0 where it is unknown.
     pub dimensions: u32,
-    /// The limits of its image check, if it has one. For a pipeline, those of the whole image.
+    /// The limits of the model's image check, if it has one. For a pipeline, those of the whole image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_check: Option<ImageLimits>,
-    /// Whether it was taught without bad images. For a pipeline, whether a step that judges was.
+    /// Whether the model was taught without bad images. For a pipeline, whether any step that gives a verdict was.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub missed_defects_unknown: bool,
-    /// Set for a taught model, and for a pipeline with fixed regions or with such a model on its whole image.
+    /// The image region that the model expects. Set for a taught model, and for a pipeline with fixed regions or with
+    /// such a model on its whole image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub framing: Option<crate::teaching::Framing>,
 }
@@ -73,7 +75,7 @@ impl TaskOutput {
     pub const EXCLUSIVE: &str = "exclusive";
     /// A probability for each label on its own.
     pub const INDEPENDENT: &str = "independent";
-    /// Logits, or other numbers that are no probabilities.
+    /// Logits, or other numbers that are not probabilities.
     pub const RAW: &str = "raw";
     /// Predictions have a label and no score.
     pub const NO_SCORES: &str = "none";

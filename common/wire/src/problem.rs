@@ -1,26 +1,26 @@
-//! What the problems of a member are about: the keys of [`MemberState::problems`](crate::MemberState::problems).
+//! The subjects of a member's problems: the keys of [`MemberState::problems`](crate::MemberState::problems).
 
 use serde::{Deserialize, Serialize};
 
 use crate::ModelName;
 
-/// A member cannot read the authority that lies on its disk.
+/// A member cannot read the CA stored on its disk.
 pub const AUTHORITY: &str = "authority";
 /// A node cannot read its model repository.
 pub const MODELS: &str = "models";
-/// A node cannot copy a model that it shall have.
+/// A node cannot replicate a model that is assigned to it.
 pub const COPIES: &str = "copies";
-/// A gateway does not reach a watched folder or broker of its settings.
+/// A gateway cannot reach a configured watched folder or broker.
 pub const BROKERS: &str = "brokers";
-/// A gateway cannot copy its jobs to the servers of its settings.
+/// A gateway cannot replicate its jobs to the configured servers.
 pub const JOBS: &str = "jobs";
-/// All that this release knows.
+/// Every subject known to this release.
 pub const ALL: [&str; 5] = [AUTHORITY, MODELS, COPIES, BROKERS, JOBS];
 
-/// How a problem of [`JOBS`] begins if the member's own replication server is at fault, and not the route to another.
+/// The prefix of a [`JOBS`] problem if the member's own replication server is at fault, and not the route to another.
 pub const JOB_SERVER_DOWN: &str = "the job replication server does not run here";
 
-/// Most diagnostics that a member reports about one subject: its state must fit a greeting.
+/// The maximum number of diagnostics that a member reports per subject, since its state must fit in a greeting.
 pub const DIAGNOSTICS_PER_SUBJECT_MAX: usize = 8;
 
 /// Whether a diagnostic makes the cluster degraded.
@@ -37,13 +37,13 @@ pub enum Severity {
 /// One problem or warning that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Diagnostic {
-    /// Whether it degrades the cluster.
+    /// Whether the diagnostic degrades the cluster.
     pub severity: Severity,
-    /// Its subject, such as [`COPIES`].
+    /// The subject, such as [`COPIES`].
     pub about: String,
-    /// The model that it concerns. Callers without the right to that model do not see it.
+    /// The affected model. The diagnostic is hidden from callers without access to that model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
-    /// What is wrong and what to do, for a person. Readers put the member's name in front.
+    /// A human-readable description and remedy. Consumers prefix it with the member's name.
     pub message: String,
 }

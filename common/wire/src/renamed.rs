@@ -5,12 +5,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{MemberRow, MemberState};
 
-/// What is sent as `door`.
+/// Returns the value to send as `door`.
 pub(crate) const fn door(state: &MemberState) -> bool {
     state.gateway
 }
 
-/// What is sent as `rests`.
+/// Returns the value to send as `rests`.
 pub(crate) fn rests(row: &MemberRow) -> Option<String> {
     row.ejected.clone()
 }

@@ -1,24 +1,24 @@
-//! New versions that prove themselves beside the one before: what nodes tell of them, and what people order.
+//! Gradual rollouts of new model versions: the status that nodes report, and the commands of operators.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ModelName, ModelVersion};
 
-/// How far a new version is.
+/// The state of a new version's rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutState {
-    /// It takes a part of the calls, or copies of them.
+    /// The new version receives a share of the calls, or shadow copies of them.
     Running,
-    /// It has taken over.
+    /// The new version was promoted.
     Proved,
-    /// It was worse than the version before, which serves again.
+    /// The new version performed worse and was rolled back. The previous version serves again.
     Back,
 }
 
 impl RolloutState {
-    /// As it is written.
+    /// Returns the name on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -29,49 +29,50 @@ impl RolloutState {
     }
 }
 
-/// What a node tells of the rollout of a version. What one node has decided holds for all that have the same content.
+/// A node's report on a version's rollout. One node's decision applies to all nodes with the same content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RolloutInfo {
-    /// How far it is.
+    /// The state of the rollout.
     pub state: RolloutState,
-    /// The version before, with which it is compared.
+    /// The previous version, which is the baseline for comparison.
     pub from: ModelVersion,
-    /// Names the model's files and its settings, the same on every node.
+    /// Identifies the model's files and settings; identical on every node.
     pub content: String,
-    /// When that was decided, in milliseconds since 1970. Of two words about one content the later one counts.
+    /// When the state was decided, in milliseconds since 1970. Of two decisions on the same content, the later one
+    /// wins.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub at_ms: u64,
-    /// Why the version before serves again, for a person.
+    /// A human-readable reason for the rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// What a person wants of a rollout.
+/// An operator's command for a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutOrder {
-    /// The new version takes over now, also one that went back.
+    /// Promotes the new version immediately, even if it was rolled back.
     Promote,
-    /// The version before serves again.
+    /// Rolls back to the previous version.
     Abort,
 }
 
 /// The params of `models.rollout`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutParams {
-    /// Which model; `None` is all of them, which can only be asked for.
+    /// The model; `None` selects all models, and is only valid without `order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
-    /// What is to be done; `None` only asks.
+    /// The command to apply; `None` only queries the status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<RolloutOrder>,
 }
 
-/// The result of `models.rollout`: the rollouts as they are now, by model and version.
+/// The result of `models.rollout`: the current status of the rollouts, sorted by model and version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutResult {
-    /// One for each version that proves itself, or did.
+    /// One entry per running or finished rollout.
     pub rollouts: Vec<RolloutStatus>,
 }
 
@@ -82,23 +83,23 @@ pub struct RolloutStatus {
     pub model: ModelName,
     /// The new version.
     pub version: ModelVersion,
-    /// The version before.
+    /// The previous version.
     pub from: ModelVersion,
-    /// How far it is.
+    /// The state of the rollout.
     pub state: RolloutState,
-    /// What the new version gets now, as its settings say it: `10%`, `shadow`.
+    /// The current step, as written in the settings, such as `10%` or `shadow`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub step: String,
-    /// Seconds until the next step, at least.
+    /// The minimum time until the next step, in seconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_s: u64,
     /// Calls that the new version has taken on this node.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub calls: u64,
-    /// Of these, those that failed with the new version alone.
+    /// The number of `calls` that failed only with the new version.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u64,
-    /// What is waited for, or why the version before serves again, for a person.
+    /// A human-readable explanation of what the rollout is waiting for, or why it was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

@@ -44,7 +44,7 @@ fn seed<'de, D: Deserializer<'de>>(json: D) -> Result<Option<u64>, D::Error> {
 /// Deserializes an optional whole number, also as `100.0`, which is how sliders and some languages write it.
 ///
 /// # Errors
-/// The value is no number, has a fraction, or does not fit `T`.
+/// The value is not a number, has a fraction, or does not fit `T`.
 pub fn whole<'de, D: Deserializer<'de>, T: TryFrom<i64>>(json: D) -> Result<Option<T>, D::Error> {
     let fit = |number| T::try_from(number).map_err(|_| D::Error::custom(format!("{number} is out of range")));
     json.deserialize_any(Whole)?.map(fit).transpose()

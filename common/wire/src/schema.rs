@@ -1,4 +1,4 @@
-//! JSON Schemas of the types that are written as text by code of their own.
+//! JSON Schemas of the types that have a custom string serialisation.
 
 use std::borrow::Cow;
 

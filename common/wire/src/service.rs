@@ -1,4 +1,4 @@
-//! What members tell each other about serving: tasks beyond tensors, changes of models, statistics.
+//! Messages about model serving: loading and unloading, statistics, and engine descriptions.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -6,127 +6,126 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel, task::TaskInfo};
 
-/// The params of `models.load` and `models.unload` where a gateway is asked, which asks the nodes. A node reads the
-/// first two members, as [`ModelParams`](crate::ModelParams).
+/// The params of `models.load` and `models.unload` on a gateway, which forwards the call to the nodes. A node reads the
+/// first two fields, as [`ModelParams`](crate::ModelParams).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeParams {
-    /// Which model.
+    /// The model's name.
     pub model: ModelName,
-    /// Which version; `None` is all of them.
+    /// The version; `None` selects all versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
-    /// Which nodes; empty is every node that has the model in its repository.
+    /// The target nodes. An empty list selects every node that has the model in its repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeId>,
 }
 
-/// What a gateway answers to `models.load` and `models.unload`: [`ModelsResult`](crate::ModelsResult) with what became
-/// of it on each node.
+/// A gateway's result for `models.load` and `models.unload`: the model's versions, and the outcome on each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChangeResult {
-    /// The model's versions as the cluster has them afterwards.
+    /// The model's versions in the cluster after the change.
     pub models: Vec<ModelInfo>,
-    /// What each node that was asked said, by name.
+    /// The outcome on each target node, sorted by name.
     pub nodes: Vec<NodeChange>,
 }
 
-/// What became of a change on one node.
+/// The outcome of a load or unload on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeChange {
-    /// Which node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its name for people.
+    /// The node's display name.
     pub name: String,
-    /// Whether it did it.
+    /// Whether the node loaded or unloaded the model as requested.
     pub done: bool,
-    /// Whether it does not have the model at all; not an error of the node.
+    /// Whether the node does not have the model. This is not a node failure.
     #[serde(default)]
     pub absent: bool,
-    /// Why it did not, for a person.
+    /// A human-readable reason why the node did not make the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// How often something was done, and how long it took together.
+/// The count and the cumulative duration of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Spent {
-    /// How often it happened.
+    /// The number of occurrences.
     pub count: u64,
-    /// Nanoseconds together.
+    /// The cumulative duration, in nanoseconds.
     pub ns: u64,
 }
 
-/// Runs of one batch size.
+/// Execution statistics for one batch size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchStatistics {
-    /// Rows of one run.
+    /// The number of rows per batch.
     pub batch_size: u64,
-    /// Making the inputs ready.
+    /// Time spent preparing inputs.
     pub compute_input: Spent,
-    /// The runs themselves.
+    /// Time spent executing the model.
     pub compute_infer: Spent,
-    /// Making the outputs ready.
+    /// Time spent preparing outputs.
     pub compute_output: Spent,
 }
 
-/// What one version of a model has done since it was loaded first; a reload keeps it, an unload ends it. Triton's
-/// names. From a gateway, the sum over the nodes.
+/// Statistics of a model version since it was first loaded, named as in Triton. They survive a reload, and are reset by
+/// an unload. A gateway reports the sum over all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ModelStatistics {
-    /// Which model.
+    /// The model's name.
     pub name: ModelName,
-    /// Which version.
+    /// The model's version.
     pub version: ModelVersion,
-    /// When the last one came, in milliseconds since 1970; 0 is never.
+    /// The time of the last inference, in milliseconds since 1970; 0 if there was none.
     pub last_inference_ms: u64,
-    /// Rows that were answered: an inference of a batch of eight counts eight.
+    /// The number of rows processed successfully. A batch of eight counts as eight.
     pub inference_count: u64,
-    /// Runs of the model.
+    /// The number of model executions.
     pub execution_count: u64,
-    /// Requests that were answered, from arrival to answer.
+    /// Successful requests, timed from arrival to response.
     pub success: Spent,
     /// Requests that failed after they were accepted.
     pub fail: Spent,
-    /// Waiting for a session.
+    /// Time spent queued for a model instance.
     pub queue: Spent,
-    /// Making the inputs ready.
+    /// Time spent preparing inputs.
     pub compute_input: Spent,
-    /// The runs themselves.
+    /// Time spent executing the model.
     pub compute_infer: Spent,
-    /// Making the outputs ready.
+    /// Time spent preparing outputs.
     pub compute_output: Spent,
-    /// Answers that came from the cache.
+    /// Response cache hits.
     #[serde(default)]
     pub cache_hit: Spent,
-    /// Look-ups in the cache that found nothing.
+    /// Response cache misses.
     #[serde(default)]
     pub cache_miss: Spent,
-    /// Requests whose caller went away after they were accepted, from arrival until they were dropped.
+    /// Accepted requests that their caller cancelled, timed from arrival until they were dropped.
     #[serde(default)]
     pub cancel: Spent,
-    /// Requests whose time ran out while they waited, or that waited longer than their model's queue allows. They are
-    /// also among `fail`; nothing was run for them.
+    /// Requests that exceeded their deadline or the model's queue timeout while queued. They were not executed, and
+    /// also count in `fail`.
     #[serde(default)]
     pub expired: u64,
-    /// Requests that were refused at once: no room, or no time for them.
+    /// Requests rejected on arrival, because the queue was full or their deadline could not be met.
     #[serde(default)]
     pub rejected: u64,
-    /// Requests that were sent away while they waited, so that one of a higher priority, or of a caller with fewer, could
-    /// have their place: by priority, the highest first. They are also among `fail`; nothing was run for them.
+    /// Queued requests evicted in favour of a higher priority or of a caller with fewer requests: one count per
+    /// priority, highest first. They were not executed, and also count in `fail`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shed: Vec<u64>,
-    /// Runs that were stopped on the way, because nobody waited for them any more.
+    /// Executions that were aborted because no caller was waiting for them any more.
     #[serde(default)]
     pub stopped: u64,
-    /// What the loaded version takes of the node's memory, in bytes, as measured when it was loaded.
+    /// The version's memory use on the node, in bytes, as measured when it was loaded.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// By rows of a run.
+    /// Statistics per batch size.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub batches: Vec<BatchStatistics>,
 }
@@ -134,10 +133,10 @@ pub struct ModelStatistics {
 /// The params of `models.statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatisticsParams {
-    /// Which model; `None` is all.
+    /// The model; `None` selects all models.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
-    /// Which version; `None` is all of them.
+    /// The version; `None` selects all versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
 }
@@ -146,7 +145,7 @@ pub struct StatisticsParams {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatisticsResult {
-    /// By name and version.
+    /// The statistics, sorted by model name and version.
     pub models: Vec<ModelStatistics>,
 }
 
@@ -157,71 +156,71 @@ pub struct EngineInfo {
     /// SHA-256 of the model's files, in hexadecimal digits: of `model.onnx` alone, or, where it has external data, of the
     /// list of all its files' hashes.
     pub sha256: String,
-    /// Bytes of the model's files.
+    /// The total size of the model's files, in bytes.
     #[serde(default)]
     pub file_bytes: u64,
-    /// What the loaded version takes of the node's memory, in bytes; 0 where it was not measured.
+    /// The loaded version's memory use on the node, in bytes; 0 if not measured.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// What runs it: `cpu`, `cuda`, ...
+    /// The execution provider, such as `cpu` or `cuda`.
     #[serde(default)]
     pub provider: String,
-    /// The precision in which its FP32 operators compute: `fp32`, `bf16` or `fp16`; empty where it is not known.
+    /// The precision in which the model's FP32 operators compute: `fp32`, `bf16` or `fp16`; empty if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub precision: String,
-    /// Threads of each of its instances.
+    /// The number of threads per model instance.
     #[serde(default)]
     pub threads: u32,
-    /// How requests are joined; `None` where each runs alone.
+    /// The dynamic batching settings; absent if requests are not batched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batching: Option<BatchingInfo>,
-    /// Why they are joined or not, and whether they use idle cores, for a person: what was measured, or which setting says so.
+    /// The measurement or setting that decided whether requests are batched and use idle cores, in human-readable form.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub finding: String,
-    /// Which of the versions in the repository serve; `None` where the node does not say.
+    /// Which of the versions in the repository are served; absent if not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<VersionPolicy>,
-    /// Most rows that one request may have, where the model's settings say so; 0 is no such limit. Then the first
-    /// dimension of every tensor is that of the rows.
+    /// The configured maximum number of rows per request; 0 if there is none. If set, the first dimension of every
+    /// tensor is the batch dimension.
     #[serde(default)]
     pub rows_max: u32,
-    /// Priorities that requests can have; 0 where all are equal.
+    /// The number of priority levels; 0 if priorities are disabled.
     #[serde(default)]
     pub priority_levels: u8,
-    /// The priority of requests that name none; 0 where all are equal.
+    /// The priority of requests that specify none; 0 if priorities are disabled.
     #[serde(default)]
     pub default_priority: u8,
-    /// Bytes that its answers may take in the response cache; 0 is no cache.
+    /// The size limit of the model's response cache, in bytes; 0 if caching is disabled.
     #[serde(default)]
     pub cache_bytes_max: u64,
     /// Whether the node keeps state between the requests of a sequence.
     #[serde(default)]
     pub stateful: bool,
-    /// After how many microseconds without a request a sequence is forgotten; 0 where none is kept.
+    /// The idle timeout of a sequence, in microseconds; 0 if the model keeps no sequence state.
     #[serde(default)]
     pub sequence_idle_us: u64,
-    /// Whether a request makes the node load it. Then a version that is not READY may be asked, too.
+    /// Whether the node loads the model on demand. If so, a version that is not READY also accepts requests.
     #[serde(default)]
     pub on_demand: bool,
-    /// What the person who put the model there should know, a sentence each.
+    /// Warnings for the model's operator, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// What its files say for clients alone.
+    /// Metadata from the model's files that only clients use.
     #[serde(default, skip_serializing_if = "DeclaredInfo::is_empty")]
     pub declared: DeclaredInfo,
-    /// Why it runs in a process of its own; absent where it runs in the node's.
+    /// Why the model runs in a separate process; absent if it runs in the node's process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
-    /// What it can do as a language model; absent where it is none.
+    /// The capabilities of a language model; absent for other models.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<TextModel>,
-    /// How it does, or did, beside the version before; absent where it took over at once.
+    /// The version's running or finished rollout; absent if it replaced the previous version immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutInfo>,
-    /// Its pre- and postprocessing. Members of earlier releases list none: their [`Task::Predict`] takes images.
+    /// The model's pre- and postprocessing. Members of earlier releases list none: their `predict` task takes images.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskInfo>,
-    /// Why it serves raw tensors only, and what changes that; empty where there is nothing to say.
+    /// Why the model serves only raw tensors, and how to change that; empty if not applicable.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub task_rejection: String,
 }
@@ -233,14 +232,14 @@ impl EngineInfo {
     pub const WASM: &str = "wasm";
 }
 
-/// What a model's files say for clients alone: it is told as it was written.
+/// Metadata from a model's files that is passed to clients verbatim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeclaredInfo {
-    /// Whether it says that the first dimension is one like the others (`max_batch_size: 0`).
+    /// Whether the model declares that its first dimension is not a batch dimension (`max_batch_size: 0`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unbatched: bool,
-    /// The `parameters` of its `config.pbtxt`; `metadata` is, where that has none, what the model's own file says.
+    /// The `parameters` of the model's `config.pbtxt`. Unless set there, `metadata` comes from the model file itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
     /// The `format` of inputs, by their names.
@@ -252,40 +251,40 @@ pub struct DeclaredInfo {
 }
 
 impl DeclaredInfo {
-    /// Whether it says nothing.
+    /// Whether nothing is declared.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Why a node runs a version in a process of its own: one that it may end without harm to anything else.
+/// Why a node runs a version in a separate process, where a crash affects nothing else.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Isolation {
-    /// How an input has ended such a process, for example `signal 8, SIGFPE`. Absent where the version is only suspected: it
-    /// ran when a node's process died.
+    /// How an input crashed the separate process, for example `signal 8, SIGFPE`. Absent if the version is only
+    /// suspected, because it was running when a node crashed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_by: Option<String>,
-    /// Whether the node only follows another one that suspects it.
+    /// Whether the node isolates the version only because another node suspects it.
     #[serde(default, rename = "hearsay", skip_serializing_if = "std::ops::Not::not")]
     pub is_hearsay: bool,
 }
 
-/// Which versions of a model serve, of those that a node's repository holds.
+/// Selects which of a model's versions in a node's repository are served.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum VersionPolicy {
-    /// Every version that is there.
+    /// Every version.
     All,
-    /// The so many highest.
+    /// The given number of highest versions.
     Latest(u32),
-    /// These and no others.
+    /// Only the listed versions.
     Specific(Vec<ModelVersion>),
 }
 
-/// As it ends the sentence "of this model serve ...".
+/// Formats as a noun phrase, such as "the latest 2 versions".
 impl fmt::Display for VersionPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -300,16 +299,16 @@ impl fmt::Display for VersionPolicy {
     }
 }
 
-/// How a node joins requests for one run.
+/// A model's dynamic batching settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BatchingInfo {
-    /// Most rows of one run.
+    /// The maximum number of rows per batch.
     pub max_size: u32,
     /// How long a request may wait for others while a session is idle, in microseconds.
     #[serde(default)]
     pub max_delay_us: u64,
-    /// Rows that runs should have where there is a choice.
+    /// The preferred batch sizes, in rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_sizes: Vec<u32>,
 }
@@ -324,7 +323,7 @@ mod tests {
     #[test]
     fn a_version_policy_is_written_as_the_protocol_says() {
         let specific = VersionPolicy::Specific(vec![ModelVersion(1), ModelVersion(5)]);
-        for (policy, written, told) in [
+        for (policy, written, displayed) in [
             (VersionPolicy::All, json!("all"), "all versions"),
             (VersionPolicy::Latest(1), json!({"latest": 1}), "the latest version"),
             (VersionPolicy::Latest(2), json!({"latest": 2}), "the latest 2 versions"),
@@ -333,7 +332,7 @@ mod tests {
             let bytes = rmp_serde::to_vec_named(&policy).unwrap();
             assert_eq!(decode_part::<VersionPolicy>(&bytes).unwrap(), policy);
             assert_eq!(serde_json::to_value(&policy).unwrap(), written);
-            assert_eq!(policy.to_string(), told);
+            assert_eq!(policy.to_string(), displayed);
         }
         assert!(decode_part::<VersionPolicy>(&rmp_serde::to_vec_named(&Value::Null).unwrap()).is_err());
     }

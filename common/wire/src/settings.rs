@@ -10,7 +10,7 @@ use crate::NodeId;
 /// The params of `member.settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsParams {
-    /// What to do.
+    /// The step to perform.
     pub step: SettingsStep,
     /// The settings as TOML, for the steps that need them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -25,19 +25,19 @@ impl SettingsParams {
     pub const LIST: Self = Self { step: SettingsStep::List, text: String::new(), revision: None };
 }
 
-/// A step on the way from a file to settings that are kept.
+/// A step of a settings push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SettingsStep {
-    /// Says what is wrong with them here, and what they would change.
+    /// Validates the settings on this member, and reports what they would change.
     Check,
-    /// Writes them down, and puts in force what needs no restart.
+    /// Stores the settings, and applies those that need no restart.
     Apply,
-    /// Finishes what runs here, leaves, and starts again with them, on trial.
+    /// Drains the member, and restarts it with the new settings on trial.
     Restart,
-    /// Keeps them. Without it they are taken back.
+    /// Commits the settings. Without this step they are rolled back.
     Keep,
-    /// Puts the old ones back.
+    /// Rolls back to the previous settings.
     TakeBack,
     /// Returns the revisions that this member has. The only step that other members may call.
     List,
@@ -56,7 +56,7 @@ pub struct SettingsResult {
     /// Settings that change with a restart.
     #[serde(default)]
     pub later: Vec<String>,
-    /// Why they cannot be used here; then nothing was changed.
+    /// Validation errors on this member. If there are any, nothing was changed.
     #[serde(default)]
     pub mistakes: Vec<String>,
     /// The result of `list`, oldest first.
@@ -79,7 +79,7 @@ impl fmt::Display for RevisionId {
     }
 }
 
-/// Everything of a revision but its text.
+/// The metadata of a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionHeader {
     /// The revision's place in the order.
@@ -125,16 +125,16 @@ impl SettingsRevision {
 /// A member's summary of its pushed settings, part of its [`MemberState`](crate::MemberState).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsState {
-    /// Digest of its revisions, 0 for none. A member with another digest calls `list`.
+    /// The digest of the member's revisions, 0 for none. A member with a different digest calls `list`.
     #[serde(default)]
     pub digest: u32,
-    /// Whether it has joined, and has not yet received the revisions of the cluster.
+    /// Whether the member has joined, and has not yet received the revisions of the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joining: bool,
-    /// Whether it waits for its turn to restart with relayed settings.
+    /// Whether the member waits for its turn to restart with relayed settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waiting: bool,
-    /// Whether it has new settings that are neither kept nor rolled back yet.
+    /// Whether the member has new settings that are neither committed nor rolled back yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub changing: bool,
 }

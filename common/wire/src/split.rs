@@ -1,4 +1,4 @@
-//! Tensors out of a payload: headers and bytes brought together, checked against each other.
+//! Splits a payload into tensors, validating it against their headers, and joins tensors into a payload.
 
 use std::ops::Range;
 
@@ -9,27 +9,27 @@ use crate::{
     aligned_len,
 };
 
-/// Most tensors of one call: beyond any model in the field.
+/// The maximum number of tensors per call, which exceeds what real models need.
 pub const TENSORS_MAX: usize = 256;
 
 /// One tensor with its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tensor {
-    /// The model's name for it.
+    /// The name of the model's input or output.
     pub name: String,
-    /// Its element type.
+    /// The element type.
     pub datatype: crate::Datatype,
-    /// Its dimensions.
+    /// The dimensions.
     pub shape: Shape,
-    /// Its elements: little-endian, row-major. Known to fit type and shape.
+    /// The elements, little-endian and row-major. Validated against the datatype and shape.
     pub bytes: Bytes,
 }
 
 impl Tensor {
-    /// A tensor whose bytes fit its type and shape.
+    /// Creates a validated tensor.
     ///
     /// # Errors
-    /// They do not.
+    /// The shape is invalid, or the bytes do not match the datatype and shape.
     pub fn new(
         name: impl Into<String>,
         datatype: crate::Datatype,
@@ -41,7 +41,7 @@ impl Tensor {
         Ok(Self { name: name.into(), datatype, shape, bytes })
     }
 
-    /// The header that a document carries for it.
+    /// Returns the header that describes this tensor in a document.
     #[must_use]
     pub fn header(&self) -> TensorHeader {
         TensorHeader {
@@ -53,37 +53,37 @@ impl Tensor {
     }
 }
 
-/// Cuts a payload into the tensors that the headers announce, without copying.
+/// Splits a payload into the tensors that the headers announce, without copying.
 ///
 /// # Errors
-/// Too many tensors, a name twice, bytes that do not fit shape and type, or a payload longer or shorter than
-/// its tensors.
+/// Too many tensors, a duplicate name, bytes that do not fit shape and type, or a payload longer or shorter than its
+/// tensors.
 pub fn split_tensors(headers: Vec<TensorHeader>, payload: &Bytes) -> Result<Vec<Tensor>, Fault> {
     split(headers, payload.len(), |range| payload.slice(range))
 }
 
-/// The same of a payload that was not sent. Tensors that lie in one of its pieces are not copied; they are aligned as that
-/// piece is.
+/// Like [`split_tensors`], for a payload that was built in this process. A tensor within a single piece is not copied,
+/// and keeps that piece's alignment.
 ///
 /// # Errors
-/// Those of [`split_tensors`].
+/// See [`split_tensors`].
 pub fn split_pieces(headers: Vec<TensorHeader>, payload: PayloadBuilder) -> Result<Vec<Tensor>, Fault> {
     let length = payload.length();
     let mut pieces = Pieces { rest: payload.into_chunks().into_iter(), piece: Bytes::new(), at: 0 };
     split(headers, length, |range| pieces.cut(&range))
 }
 
-/// The pieces of a payload, which are cut from the first to the last.
+/// A forward-only cursor over the pieces of a payload.
 struct Pieces {
     rest: std::vec::IntoIter<Bytes>,
-    /// What is left of the piece that was begun.
+    /// The remainder of the current piece.
     piece: Bytes,
-    /// Where that lies in the payload.
+    /// The offset of `piece` in the payload.
     at: usize,
 }
 
 impl Pieces {
-    /// The bytes of a range that lies within the payload, and not before the last one.
+    /// Returns the bytes in `range`, which must be within the payload and after the previous range.
     fn cut(&mut self, range: &Range<usize>) -> Bytes {
         while self.at < range.start {
             let skipped = self.next_piece().min(range.start - self.at);
@@ -107,7 +107,7 @@ impl Pieces {
         whole.freeze()
     }
 
-    /// Begins the next piece where the last one has ended, and gives what is left of it.
+    /// Advances to the next piece if the current one is exhausted, and returns the remaining length of the piece.
     fn next_piece(&mut self) -> usize {
         if self.piece.is_empty() {
             self.piece = self.rest.next().expect("the pieces are as long as the payload");
@@ -214,8 +214,8 @@ mod tests {
             lengths in prop::collection::vec(0_u64..150, 0..5),
         ) {
             let mut payload = PayloadBuilder::new();
-            for (goes_on, piece) in pieces {
-                let half = if goes_on { piece.len() / 2 } else { 0 };
+            for (is_split, piece) in pieces {
+                let half = if is_split { piece.len() / 2 } else { 0 };
                 let (first, second) = piece.split_at(half);
                 payload.push_pieces([first, second].map(Bytes::copy_from_slice));
             }

@@ -1,20 +1,20 @@
-//! What the cluster thinks of a member's life. Text on the wire, so that a list with a word of a later release can be
-//! read all the same.
+//! The liveness of a member. It is a string on the wire, so that a list with a state from a later release still
+//! decodes.
 
 use std::{fmt, str::FromStr};
 
-/// What the cluster thinks of a member.
+/// A member's liveness, as seen by the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// Answers.
+    /// The member is responding.
     Alive,
-    /// Did not answer somebody lately; counts as alive until it had time to object.
+    /// The member recently missed a probe. It counts as alive until it has had time to refute the suspicion.
     Suspect,
-    /// Is gone without a word.
+    /// The member stopped responding without announcing its departure.
     Down,
-    /// Said goodbye.
+    /// The member left gracefully.
     Left,
-    /// Lost its id by the cluster's trust list, whatever gossip says of its life.
+    /// The trust list revokes the member's id, regardless of its liveness in gossip.
     Revoked,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for Standing {
     }
 }
 
-/// A text that is no standing.
+/// The error for a string that is not a valid [`Standing`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown member state {0:?}: expected alive, suspect, down, left or revoked")]
 pub struct InvalidStanding(String);

@@ -1,74 +1,75 @@
-//! The strict reading of MessagePack: one walk over a document before anything is decoded or allocated.
+//! Strict MessagePack validation: one pass over a document before anything is decoded or allocated.
 //!
-//! Accepts exactly what JSON-RPC's objects need: nil, booleans, numbers, UTF-8 text, byte strings, arrays and
-//! maps with distinct text keys, nested at most [`DEPTH_MAX`] deep, and nothing behind the document. After it, a
-//! typed decoder meets no surprise: no deep recursion, no length that the bytes do not back, no key twice.
+//! Accepts exactly what JSON-RPC's objects need: nil, booleans, numbers, UTF-8 text, byte strings, arrays and maps with
+//! distinct text keys, nested at most [`DEPTH_MAX`] deep, and no trailing bytes. This protects the typed decoder from
+//! deep recursion, lengths that exceed the input, and duplicate keys.
 
-/// Deepest nesting of a document. Our own need 6; stack use stays in hundreds of bytes.
+/// The maximum nesting depth of a document. The protocol's messages need 6. Stack use stays at hundreds of bytes.
 pub const DEPTH_MAX: usize = 16;
 
-/// Most entries of one map. The keys of open maps are remembered, so this and [`DEPTH_MAX`] bound that memory: 192 KiB.
+/// The maximum number of entries in a map. The keys of open maps are remembered, so this and [`DEPTH_MAX`] bound that
+/// memory: 192 KiB.
 pub const MAP_ENTRIES_MAX: usize = 512;
 
-/// Why bytes are no document.
+/// A violation of strict MessagePack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDocument {
     /// The bytes end within a value.
     #[error("the document ends within a value at byte {at}")]
     Truncated {
-        /// Where the missing byte should be.
+        /// The offset of the first missing byte.
         at: usize,
     },
     /// Bytes follow the document.
     #[error("{count} bytes follow the document")]
     TrailingBytes {
-        /// Bytes behind the document.
+        /// The number of trailing bytes.
         count: usize,
     },
-    /// Nested too deep.
+    /// The nesting exceeds [`DEPTH_MAX`].
     #[error("nested deeper than {DEPTH_MAX} levels at byte {at}")]
     TooDeep {
-        /// Where the level too many begins.
+        /// The offset of the container that exceeds the limit.
         at: usize,
     },
     /// A map key occurs twice.
     #[error("a map has the same key twice at byte {at}")]
     DuplicateKey {
-        /// Where the second one stands.
+        /// The offset of the second occurrence.
         at: usize,
     },
-    /// A map key is no text.
+    /// A map key is not a string.
     #[error("a map key that is not a string at byte {at}")]
     KeyNotText {
-        /// Where it stands.
+        /// The offset of the key.
         at: usize,
     },
     /// A map with too many entries.
     #[error("a map of more than {MAP_ENTRIES_MAX} entries at byte {at}")]
     TooManyEntries {
-        /// Where the map begins.
+        /// The offset of the map.
         at: usize,
     },
     /// A marker that our documents never hold: 0xc1 or an extension type.
     #[error("byte {marker:#04x} at {at} begins no value that is allowed here")]
     ForbiddenMarker {
-        /// The byte.
+        /// The marker byte.
         marker: u8,
-        /// Where it stands.
+        /// The offset of the marker.
         at: usize,
     },
     /// Text that is not UTF-8.
     #[error("text that is not UTF-8 at byte {at}")]
     NotUtf8 {
-        /// Where the text begins.
+        /// The offset of the text.
         at: usize,
     },
-    /// The document is something other than what its place wants.
+    /// The document has the wrong type.
     #[error("{expected} was expected at byte {at}")]
     Unexpected {
-        /// What belongs there.
+        /// The expected type.
         expected: &'static str,
-        /// The place in the document, in bytes.
+        /// The offset of the value.
         at: usize,
     },
 }
@@ -80,21 +81,21 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), InvalidDocument> {
     walk.end()
 }
 
-/// Shows the members of a map that is the whole of `bytes` to `see`: each key, and the bytes of its value. All of it is
-/// checked, but what was shown counts only if the result is `Ok`.
+/// Validates that `bytes` are exactly one map, and calls `visit` with each key and encoded value. The visited entries
+/// are only valid if the result is `Ok`.
 pub(crate) fn members<'a>(
     bytes: &'a [u8],
-    see: impl FnMut(&'a [u8], &'a [u8]),
+    visit: impl FnMut(&'a [u8], &'a [u8]),
 ) -> Result<(), InvalidDocument> {
     let mut walk = Walk::over(bytes);
     let ValueHead::Map(count) = walk.open()? else {
         return Err(InvalidDocument::Unexpected { expected: "a map", at: 0 });
     };
-    walk.map(count, 0, see)?;
+    walk.map(count, 0, visit)?;
     walk.end()
 }
 
-/// The elements of an array that is the whole of `bytes`, each as its own bytes. All of it is checked.
+/// Validates that `bytes` are exactly one array, and returns its encoded elements.
 pub(crate) fn elements(bytes: &[u8], count_max: usize) -> Result<Vec<&[u8]>, InvalidDocument> {
     let mut walk = Walk::over(bytes);
     let ValueHead::Array(count) = walk.open()? else {
@@ -111,9 +112,9 @@ pub(crate) fn elements(bytes: &[u8], count_max: usize) -> Result<Vec<&[u8]>, Inv
     Ok(elements)
 }
 
-/// What a marker opens: the lengths behind it are read, the contents not yet.
+/// A value whose marker and length have been read, but not its contents.
 enum ValueHead {
-    /// A scalar or a byte string: so many bytes that may be anything.
+    /// A scalar or a byte string of this length, whose bytes need no validation.
     Opaque(usize),
     Text(usize),
     Array(usize),
@@ -124,7 +125,7 @@ enum ValueHead {
 struct Walk<'a> {
     length: usize,
     rest: &'a [u8],
-    /// The keys of the maps that are open, each with its place; those of the innermost map are last.
+    /// The keys of the maps that are open, each with its offset; those of the innermost map are last.
     keys: Vec<(&'a [u8], usize)>,
 }
 
@@ -184,7 +185,7 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// The bytes of a text. Nearly all are short and ASCII, which is seen sooner than UTF-8 is checked.
+    /// Reads a string. Nearly all are short and ASCII, which is faster to check than UTF-8.
     #[inline(always)]
     fn text(&mut self, length: usize) -> Result<&'a [u8], InvalidDocument> {
         let is_ascii = length <= ascii_prefix(self.rest);
@@ -195,7 +196,7 @@ impl<'a> Walk<'a> {
         Ok(bytes)
     }
 
-    /// Walks over one value that stands `depth` levels deep, and gives its bytes.
+    /// Validates one value at nesting level `depth`, and returns its bytes.
     #[inline(always)]
     fn value(&mut self, depth: usize) -> Result<&'a [u8], InvalidDocument> {
         let start = self.rest;
@@ -211,7 +212,7 @@ impl<'a> Walk<'a> {
         Ok(&start[..start.len() - self.rest.len()])
     }
 
-    /// Walks over the elements of an array, which stands `depth` levels deep.
+    /// Validates the elements of an array at nesting level `depth`.
     fn array(&mut self, count: usize, depth: usize) -> Result<(), InvalidDocument> {
         for _ in 0..count {
             self.value(depth + 1)?;
@@ -219,12 +220,12 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Walks over the entries of a map, which stands `depth` levels deep, and shows each to `see`.
+    /// Validates the entries of a map at nesting level `depth`, and calls `visit` with each.
     fn map(
         &mut self,
         count: usize,
         depth: usize,
-        mut see: impl FnMut(&'a [u8], &'a [u8]),
+        mut visit: impl FnMut(&'a [u8], &'a [u8]),
     ) -> Result<(), InvalidDocument> {
         if count > MAP_ENTRIES_MAX {
             return Err(InvalidDocument::TooManyEntries { at: self.at() });
@@ -241,7 +242,7 @@ impl<'a> Walk<'a> {
             let bit = hash_bit(key);
             seen_twice |= seen & bit;
             seen |= bit;
-            see(key, self.value(depth + 1)?);
+            visit(key, self.value(depth + 1)?);
         }
         // Keys with different bits differ.
         let repeated = if seen_twice == 0 { None } else { first_repeated(&mut self.keys[outer..]) };
@@ -275,12 +276,12 @@ fn hash_bit(key: &[u8]) -> u64 {
     1 << (middle.wrapping_add(key.len().wrapping_mul(2)) % 64)
 }
 
-/// Up to so many keys are compared each with each, which is cheaper than sorting them.
+/// Up to this many keys are compared pairwise, which is cheaper than sorting them.
 const COMPARED_MAX: usize = 8;
 
-/// Where the first key stands that occurred before.
+/// Returns the offset of the first duplicate key.
 ///
-/// Sorted rather than compared each with each: a document of nested maps must not cost more than its bytes do.
+/// Large maps are sorted rather than compared pairwise, so that a document's cost stays in proportion to its size.
 fn first_repeated(keys: &mut [(&[u8], usize)]) -> Option<usize> {
     if keys.len() <= COMPARED_MAX {
         let repeats = |at: &usize| keys[..*at].iter().any(|(key, _)| *key == keys[*at].0);
@@ -332,13 +333,14 @@ mod tests {
     fn of_several_repeated_keys_the_first_is_named() {
         let document = b"\x85\xa1b\xc0\xa1a\xc0\xa1b\xc0\xa1a\xc0\xa1b\xc0";
         assert_eq!(check(document), Err(InvalidDocument::DuplicateKey { at: 7 }));
-        // The same key in a map within is another key.
+        // The same key in a nested map is not a duplicate.
         assert_eq!(check(b"\x82\xa1a\x81\xa1a\xc0\xa1b\x81\xa1a\xc0"), Ok(()));
     }
 
     #[test]
     fn full_maps_within_each_other_are_walked_once() {
-        // Walked again for every key, this would take seconds. Sixteen maps, each the first value of the one around it, and in the innermost as many numbers as fit.
+        // Nested maps, each the first value of its parent, around as many numbers as fit. Rescanning them for every key
+        // would take seconds.
         let mut document = Vec::new();
         for _ in 0..DEPTH_MAX - 1 {
             document.extend_from_slice(b"\xde\x02\x00\xa20x");

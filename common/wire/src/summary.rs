@@ -1,4 +1,4 @@
-//! Reads the JSON of a prediction once, into what stations, records and the quality monitor need of it. Pure.
+//! Parses a prediction's JSON once, into the summary that stations, records and the quality monitor need. Pure.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -8,10 +8,10 @@ use serde_json::value::RawValue;
 
 use crate::{ExecutionInfo, ModelInfo, ModelVersion, Verdict, image_check::Cause};
 
-/// Most labels of a summary. Each costs an index entry in a record.
+/// The maximum number of labels in a summary. Each costs an index entry in a record.
 pub const LABELS_MAX: usize = 16;
 
-/// Deepest nesting of steps that is read: a pipeline has one level. Each level scans its part of the JSON again.
+/// Deepest nesting of steps that is read: a pipeline has one level. Each level scans its JSON again.
 const STEP_DEPTH_MAX: usize = 4;
 
 /// A prediction as JSON, with its summary. It serialises as that JSON.
@@ -19,47 +19,47 @@ const STEP_DEPTH_MAX: usize = 4;
 pub struct Prediction {
     /// The JSON text.
     pub json: Bytes,
-    /// What it says.
+    /// The summary of the JSON.
     pub summary: Summary,
 }
 
-/// What a prediction says of one part.
+/// The summary of a prediction for one part.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Summary {
     /// The model's own word for its verdict.
     pub word: Option<String>,
     /// The anomaly score, or that of the best label or box.
     pub score: Option<f64>,
-    /// Different labels, also of a pipeline's steps: first those that decided the verdict, then by score.
+    /// The distinct labels, including those of a pipeline's steps: first those that decided the verdict, then by score.
     pub labels: Vec<Label>,
     /// The anomaly score, or that of the first finding in the order of `labels`.
     pub decisive_score: Option<f64>,
     /// Whether a limit left out a box or a crop.
     pub is_truncated: bool,
-    /// Whether a route found it unsure, and got no better one.
+    /// Whether a route found the prediction unsure, and obtained no better one.
     pub is_unsure: bool,
     /// The limit of the model's image check that the image is near or beyond.
     pub near_limit: Option<Cause>,
-    /// What computed it. That is not in the JSON: the gateway adds it.
+    /// The execution provider and precision. They are not in the JSON: the gateway adds them.
     pub execution: Option<ExecutionInfo>,
 }
 
-/// Something that the model found.
+/// A label that the model found.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline))]
 pub struct Label {
-    /// Its name.
+    /// The label's name.
     pub label: String,
-    /// Its best score.
+    /// The label's highest score.
     pub score: Option<f64>,
 }
 
 /// A model's words for a good and for a bad part.
 #[derive(Clone, Copy, Debug)]
 pub struct VerdictWords<'a> {
-    /// For a good part.
+    /// The word for a good part.
     pub pass: &'a str,
-    /// For a bad part.
+    /// The word for a bad part.
     pub fail: &'a str,
 }
 
@@ -85,7 +85,7 @@ pub struct PredictionView<'a> {
     image_check: Option<ImageCheck<'a>>,
 }
 
-/// Read as text, since a later release may have further causes.
+/// The result of an image check. The cause stays raw JSON, since a later release may add causes.
 #[derive(Debug, Deserialize)]
 struct ImageCheck<'a> {
     #[serde(borrow)]
@@ -102,9 +102,9 @@ struct Item<'a> {
     #[serde(borrow)]
     label: Option<Text<'a>>,
     score: Option<f64>,
-    /// Of a pipeline's box: the results of the steps that ran on its crop.
+    /// The results of the pipeline steps that ran on this box's crop.
     results: Option<&'a RawValue>,
-    /// Of a taught model's anomaly: an item for each check that has failed.
+    /// The failed checks of a taught model's anomaly, one item each.
     failed_checks: Option<&'a RawValue>,
 }
 
@@ -117,7 +117,8 @@ struct Step<'a> {
 
 struct Finding<'a> {
     item: Item<'a>,
-    /// It is from a pipeline's step whose verdict is also the pipeline's: the scratch, and not the part that has it.
+    /// Whether the item is from a pipeline's step whose verdict is also the pipeline's: the scratch, and not the part
+    /// that has it.
     is_decisive: bool,
 }
 
@@ -125,7 +126,7 @@ impl Prediction {
     /// Reads the summary out of the JSON.
     ///
     /// # Errors
-    /// It is no prediction.
+    /// The JSON is not a prediction.
     pub fn parse(json: Bytes) -> Result<Self, serde_json::Error> {
         Ok(Self { summary: PredictionView::parse(&json)?.summary(), json })
     }
@@ -138,7 +139,8 @@ impl Serialize for Prediction {
 }
 
 impl<'a> VerdictWords<'a> {
-    /// Those of this version. The list of models may be a moment old, so another version's come before the defaults.
+    /// Returns the verdict words of a model version. The model list may be slightly stale, so this falls back to
+    /// another version's words before the defaults.
     #[must_use]
     pub fn of(models: &'a [ModelInfo], name: &str, version: ModelVersion) -> Self {
         let described = models.iter().filter(|model| model.name.as_str() == name).filter_map(|model| {
@@ -150,7 +152,7 @@ impl<'a> VerdictWords<'a> {
         best.map_or(Self { pass: "OK", fail: "NOK" }, |(_, words)| words)
     }
 
-    /// What a model's word means: OK, NOK, or no verdict.
+    /// Maps a model's word to OK, NOK, or no verdict.
     #[must_use]
     pub fn meaning(self, word: Option<&str>) -> Verdict {
         match word {
@@ -162,10 +164,10 @@ impl<'a> VerdictWords<'a> {
 }
 
 impl<'a> PredictionView<'a> {
-    /// Reads a prediction. Rows and steps are read only when they are asked for.
+    /// Parses a prediction. Rows and steps are parsed lazily.
     ///
     /// # Errors
-    /// It is no prediction.
+    /// The JSON is not a prediction.
     pub fn parse(json: &'a [u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }
@@ -203,13 +205,13 @@ impl<'a> PredictionView<'a> {
         }
     }
 
-    /// As [`Summary::near_limit`].
+    /// Returns the value of [`Summary::near_limit`].
     #[must_use]
     pub fn near_limit(&self) -> Option<Cause> {
         serde_json::from_str(self.image_check.as_ref()?.cause?.get()).ok()
     }
 
-    /// As [`Summary::score`].
+    /// Returns the value of [`Summary::score`].
     #[must_use]
     pub fn score(&self) -> Option<f64> {
         let best = |items: &[Item<'_>]| items.iter().filter_map(|item| item.score).reduce(f64::max);
@@ -219,7 +221,7 @@ impl<'a> PredictionView<'a> {
             .or(self.score)
     }
 
-    /// Copies out all that it says.
+    /// Builds an owned summary of the prediction.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let mut found = Vec::new();

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::TaskOutput;
 
-/// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
-/// model's settings say.
+/// A way to call a model with inputs other than its raw tensors. The node converts inputs and outputs according to the
+/// model's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -38,7 +38,7 @@ impl Task {
     /// Output of [`Task::Embed`]: the tokens of each text.
     pub const TOKEN_COUNT: &str = "token_count";
 
-    /// Its name, as in a document.
+    /// Returns the task's name on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -52,17 +52,18 @@ impl Task {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TaskInfo {
-    /// Its section in `model.toml`, which decides what a request holds: one of the constants of this type.
+    /// The task's section in `model.toml`, which determines the request format: `predict`, `embed`, `classify`,
+    /// `rerank` or `table`.
     pub section: String,
-    /// What it does, such as `object detection`: one of [`task_kind`](crate::task_kind).
+    /// The kind of task, such as `object detection`: one of [`task_kind`](crate::task_kind).
     pub kind: String,
-    /// The settings that it runs with.
+    /// The task's effective settings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<EffectiveSetting>,
-    /// What its results hold; absent where a list has no room for it.
+    /// Describes the task's results. May be omitted from long lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<TaskOutput>,
-    /// The report of a taught model, for a person. Empty for other models, and where a list has no room for it.
+    /// The human-readable report of a taught model. Empty for other models, and may be omitted from long lists.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub teaching_report: String,
 }
@@ -84,10 +85,10 @@ impl TaskInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EffectiveSetting {
-    /// With its section: `predict.mean`.
+    /// The setting's key, including its section, such as `predict.mean`.
     pub key: String,
-    /// In TOML; a long one is truncated.
+    /// The value in TOML, truncated if long.
     pub value: String,
-    /// Where it came from: `model.toml`, another file, or `default`.
+    /// The source of the value: `model.toml`, another file, or `default`.
     pub origin: String,
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::{ModelInfo, Task, TaskInfo};
 
-/// What a task takes.
+/// The kind of input that a task takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum InputMedia {
@@ -18,20 +18,20 @@ pub enum InputMedia {
     Table,
 }
 
-/// One task.
+/// The static description of a task.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct TaskSpec {
-    /// Its name: its section in `model.toml`, and [`TaskInfo::section`].
+    /// The task's name: its section in `model.toml`, and [`TaskInfo::section`].
     pub section: &'static str,
-    /// Its task on the wire. Released members reject unknown ones, so several share one.
+    /// The task on the wire. Released members reject unknown ones, so several share one.
     pub task: Task,
-    /// What it takes.
+    /// The kind of input.
     pub media: InputMedia,
-    /// Its default route; `{model}` stands for the model's name.
+    /// The default HTTP path; `{model}` stands for the model's name.
     pub path: &'static str,
     /// A request's JSON, for messages and examples; empty for an image.
     pub example: &'static str,
-    /// Whether a route may send its requests to an upstream.
+    /// Whether a route may send the task's requests to an upstream.
     #[serde(skip)]
     pub can_leave: bool,
     /// The input of one request, for messages: "an image".
@@ -40,7 +40,7 @@ pub struct TaskSpec {
     /// Inputs in general, for messages: "images".
     #[serde(skip)]
     pub inputs: &'static str,
-    /// What a model with it does, for messages: "takes images".
+    /// What a model with this task does, for messages: "takes images".
     #[serde(skip)]
     pub action: &'static str,
 }
@@ -116,7 +116,7 @@ impl TaskSpec {
         action: "creates embeddings",
     };
 
-    /// What a model does for this task on the wire; `None` if it lists no such task.
+    /// Returns the description of the model's implementation of `task`; `None` if the model does not list the task.
     #[must_use]
     pub fn of(model: &ModelInfo, task: Task) -> Option<&'static Self> {
         let mut specs =
@@ -124,17 +124,17 @@ impl TaskSpec {
         let is_listed = |spec: &&Self| {
             model.engine.iter().flat_map(|engine| &engine.tasks).any(|info| info.section == spec.section)
         };
-        // Released nodes and shortened lists name no section for the first of each.
+        // Released nodes and shortened lists omit the section if it is the first one for its `Task`.
         specs.clone().find(is_listed).or_else(|| specs.next())
     }
 
-    /// Its default route for this model.
+    /// Returns the task's default HTTP path for `model`.
     #[must_use]
     pub fn path_for(&self, model: &str) -> String {
         self.path.replace("{model}", model)
     }
 
-    /// Whether it takes an image.
+    /// Whether the task takes an image.
     #[must_use]
     pub fn takes_image(&self) -> bool {
         self.media == InputMedia::Image

@@ -1,39 +1,39 @@
-//! What `lineside models teach` leaves in a model's files for the node that serves it.
+//! The metadata that `lineside models teach` stores in a model's files for the node that serves it.
 
 use serde::{Deserialize, Serialize};
 
-/// The key of the graph's metadata that has the region which the graph cuts out, as `LEFT,TOP,RIGHT,BOTTOM`.
+/// The graph metadata key for the region that the graph crops, as `LEFT,TOP,RIGHT,BOTTOM`.
 pub const REGION_KEY: &str = "lineside.teaching.region";
 
-/// The same for the station's region to which the images were cropped.
+/// The graph metadata key for the station's region to which the images were cropped.
 pub const STATION_REGION_KEY: &str = "lineside.teaching.station_region";
 
-/// The key of the graph's metadata that has the number of bad images which chose the threshold.
+/// The graph metadata key for the number of bad images used to choose the threshold.
 pub const BAD_IMAGES_KEY: &str = "lineside.teaching.bad_images";
 
-/// The key of the graph's metadata that names its checks, separated by commas. Models of 0.4.0 lack it.
+/// The graph metadata key for the names of the model's checks, separated by commas. Models of 0.4.0 lack it.
 pub const CHECKS_KEY: &str = "lineside.teaching.checks";
 
-/// The graph's output that has a score for each of them. The highest is the model's score.
+/// The graph output with one score per check. The highest is the model's score.
 pub const CHECKS_OUTPUT: &str = "check_scores";
 
-/// The key of the graph's metadata that has the least and the most width over height of an image, as `LEAST,MOST`.
+/// The graph metadata key for the minimum and maximum aspect ratio (width over height) of an image, as `MIN,MAX`.
 pub const PROPORTIONS_KEY: &str = "lineside.teaching.proportions";
 
-/// The file beside the graph that has the report for people. It states the graph's SHA-256.
+/// The file next to the graph that holds the human-readable report. It states the graph's SHA-256.
 pub const REPORT_FILE: &str = "report.txt";
 
-/// Largest such file, in bytes: it travels with the model's state.
+/// The maximum size of [`REPORT_FILE`], in bytes, since it is sent with the model's state.
 pub const REPORT_BYTES_MAX: u64 = 12 << 10;
 
-/// Which part of a camera's image a model was made for.
+/// The region of a camera's image that a model was made for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Framing {
-    /// Whether it cuts fixed regions out of the image that it gets.
+    /// Whether the model crops fixed regions from its input image.
     pub has_region: bool,
-    /// The station's region that it was taught with: left, top, right and bottom.
+    /// The station's region that the model was taught with: left, top, right and bottom.
     pub station_region: Option<[u32; 4]>,
 }
 

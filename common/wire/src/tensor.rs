@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::from_text::from_text;
 
-/// Most dimensions of a tensor. ONNX models in the field stop at 6; the bound keeps shape checks constant.
+/// The maximum rank of a tensor. ONNX models in the field stop at 6; the bound keeps shape checks constant.
 pub const RANK_MAX: usize = 8;
 
 /// The element type of a tensor: every datatype of the Open Inference Protocol, and Triton's BF16.
@@ -26,7 +26,7 @@ pub enum Datatype {
     Bf16,
     Fp32,
     Fp64,
-    /// Elements of varying length, each led by its length as four little-endian bytes.
+    /// Elements of varying length, each prefixed with its length as four little-endian bytes.
     Bytes,
 }
 
@@ -49,7 +49,7 @@ impl Datatype {
         Self::Bytes,
     ];
 
-    /// The protocol's name.
+    /// Returns the datatype's name in the protocol.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -70,7 +70,7 @@ impl Datatype {
         }
     }
 
-    /// Bytes of one element; `None` for [`Datatype::Bytes`], whose elements vary.
+    /// Returns the size of one element in bytes; `None` for [`Datatype::Bytes`], whose elements vary.
     #[must_use]
     pub const fn width(self) -> Option<usize> {
         match self {
@@ -125,10 +125,10 @@ impl<'de> Deserialize<'de> for Datatype {
     }
 }
 
-/// Why bytes and shape do not make a tensor.
+/// The reason why a tensor is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTensor {
-    /// The datatype has no such name.
+    /// The datatype's name is unknown.
     #[error(
         "unknown datatype {0:?}: use BOOL, UINT8 to UINT64, INT8 to INT64, FP16, BF16, FP32, FP64 or BYTES"
     )]
@@ -139,7 +139,7 @@ pub enum InvalidTensor {
         /// Dimensions given.
         rank: usize,
     },
-    /// The product of the dimensions does not fit.
+    /// The product of the dimensions overflows.
     #[error("the shape {shape:?} has too many elements")]
     TooManyElements {
         /// The shape given.
@@ -160,7 +160,7 @@ pub enum InvalidTensor {
     /// A BYTES tensor whose elements do not fill its bytes.
     #[error("a BYTES tensor of {expected} elements: {problem}")]
     BrokenBytes {
-        /// Elements the shape promises.
+        /// The number of elements that the shape requires.
         expected: u64,
         /// What is wrong with the bytes.
         problem: &'static str,
@@ -170,7 +170,7 @@ pub enum InvalidTensor {
     BrokenBool {
         /// Index of the byte.
         at: usize,
-        /// Its value.
+        /// The byte's value.
         value: u8,
     },
 }
@@ -219,10 +219,10 @@ impl Shape {
         self.elements
     }
 
-    /// Bytes of a tensor of this shape; `None` for BYTES.
+    /// Returns the size in bytes of a tensor of this shape; `None` for BYTES.
     ///
     /// # Errors
-    /// The count of bytes does not fit 64 bits.
+    /// The size overflows 64 bits.
     pub fn byte_length(&self, datatype: Datatype) -> Result<Option<u64>, InvalidTensor> {
         let Some(width) = datatype.width() else { return Ok(None) };
         self.elements
@@ -263,13 +263,13 @@ pub fn bytes_elements(bytes: &[u8], expected: u64) -> Result<Vec<&[u8]>, Invalid
     Ok(elements)
 }
 
-/// Shows each element of a BYTES tensor to `see`, and checks on the way that they are `expected` and fill the bytes.
+/// Calls `visit` with each element of a BYTES tensor, and validates that exactly `expected` elements fill the bytes.
 ///
-/// Without memory of its own: a list of empty elements would take four times the bytes that hold them.
+/// Does not allocate: a list of empty elements would take four times their encoded size.
 fn each_element<'a>(
     mut bytes: &'a [u8],
     expected: u64,
-    mut see: impl FnMut(&'a [u8]),
+    mut visit: impl FnMut(&'a [u8]),
 ) -> Result<(), InvalidTensor> {
     let broken = |problem| InvalidTensor::BrokenBytes { expected, problem };
     // Every element takes at least its four length bytes, so this bounds the work by the input.
@@ -284,7 +284,7 @@ fn each_element<'a>(
             return Err(broken("an element is longer than the bytes that are left"));
         }
         let (element, rest) = rest.split_at(length);
-        see(element);
+        visit(element);
         bytes = rest;
     }
     if bytes.is_empty() { Ok(()) } else { Err(broken("bytes are left after the last element")) }
@@ -293,7 +293,7 @@ fn each_element<'a>(
 /// Writes elements as a BYTES tensor.
 ///
 /// # Errors
-/// An element is longer than the 32-bit length can say.
+/// An element is too long for its 32-bit length prefix.
 pub fn bytes_tensor<'a>(elements: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<u8>, InvalidTensor> {
     let mut bytes = Vec::new();
     for element in elements {

@@ -1,16 +1,16 @@
-//! Sample members and models for the tests of all crates: take one, and set what the test is about.
+//! Member and model fixtures for the tests of all crates. A test overrides the fields that matter to it.
 
 use crate::{
     ClusterId, Datatype, LoadReport, MemberRow, MemberState, MembersResult, ModelInfo, ModelState,
     ModelVersion, NodeId, Role, Standing, TensorSpec,
 };
 
-/// The id of a member of this name: its first bytes.
+/// Derives a member's id from the first bytes of its name.
 #[must_use]
 pub fn node_id(name: &str) -> NodeId {
     let mut bytes = [0; 16];
-    for (byte, of_name) in bytes.iter_mut().zip(name.bytes()) {
-        *byte = of_name;
+    for (byte, name_byte) in bytes.iter_mut().zip(name.bytes()) {
+        *byte = name_byte;
     }
     NodeId::from_bytes(bytes)
 }
@@ -18,7 +18,7 @@ pub fn node_id(name: &str) -> NodeId {
 /// A model that adds two vectors, in this state.
 ///
 /// # Panics
-/// No model can have that name.
+/// `name` is not a valid model name.
 #[must_use]
 pub fn model(name: &str, state: ModelState) -> ModelInfo {
     let spec =
@@ -36,7 +36,7 @@ pub fn model(name: &str, state: ModelState) -> ModelInfo {
     }
 }
 
-/// A node that has these models and something to do.
+/// A node with these models and some load.
 #[must_use]
 pub fn member(name: &str, models: Vec<ModelInfo>) -> MemberState {
     MemberState {
@@ -57,7 +57,7 @@ pub fn row(name: &str, models: Vec<ModelInfo>) -> MemberRow {
     row_of(member(name, models))
 }
 
-/// The row of a member that is alive and says this of itself.
+/// The row of a live member with this state.
 #[must_use]
 pub fn row_of(member: MemberState) -> MemberRow {
     let mut row = MemberRow {
@@ -70,10 +70,10 @@ pub fn row_of(member: MemberState) -> MemberRow {
     row
 }
 
-/// The list that the first of these members answers with.
+/// A member list, as returned by the first of `members`.
 ///
 /// # Panics
-/// There is none.
+/// `members` is empty.
 #[must_use]
 pub fn list(members: Vec<MemberRow>) -> MembersResult {
     let cluster = ClusterId::from_bytes([1; 16]);

@@ -1,84 +1,87 @@
-//! Texts that a language model writes.
+//! Messages for text generation by language models.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{Fault, FaultCode, ModelName, ModelVersion};
 
-/// Longest text that goes on at another node, in tokens: the longest context of the usual models.
+/// The maximum length of a completion that can resume on another node, in tokens: the longest context of common models.
 pub const BEGUN_TOKENS_MAX: usize = 128 << 10;
 
 /// The [`TextModel::revision`] of this release. Revision 1 added the options of the prompt's document that docs/PROTOCOL.md
 /// lists with it; an older node ignores them.
 pub const TEXT_REVISION: u8 = 1;
 
-/// So many tokens of it travel in the params, which have 64 KiB for everything. Those of a longer text follow the prompt.
+/// The maximum number of a resumed completion's tokens in the params, which are limited to 64 KiB. The tokens of a
+/// longer completion follow the prompt in the payload.
 const TOKENS_IN_PARAMS: usize = 11_000;
 
-/// The params of `generate_text`. The prompt follows as the payload, a JSON object: `{"prompt": "..."}`, or
-/// `{"messages": [...], "tools": [...]}` as OpenAI's clients send them; `response_format` and `tool_choice` may stand beside
-/// them. What is absent is as the model's files say.
+/// The params of `generate_text`. Absent options take their defaults from the model's files.
+///
+/// The payload is the prompt as a JSON object: `{"prompt": "..."}`, or `{"messages": [...], "tools": [...]}` as
+/// OpenAI's clients send them. It may also contain `response_format` and `tool_choice`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GenerateParams {
-    /// Which model.
+    /// The model to run.
     pub model: ModelName,
-    /// Which version; `None` is the highest that is ready.
+    /// The version to run; `None` selects the highest ready version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
-    /// Most tokens of the text; `None` is as many as the node has room for.
+    /// The maximum number of tokens to generate; `None` allows as many as the node has capacity for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_tokens: Option<u32>,
-    /// Texts that end the answer and are no part of it.
+    /// Stop sequences, which end the completion and are excluded from it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stop: Vec<String>,
-    /// 0 always takes the likeliest token.
+    /// The sampling temperature; 0 always takes the most likely token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub temperature: Option<f32>,
-    /// Only so many of the likeliest tokens are drawn from; 0 is all.
+    /// Samples from this many of the most likely tokens; 0 means all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub top_k: Option<u32>,
-    /// Only the likeliest tokens that together have this probability are drawn from.
+    /// Samples from the most likely tokens that together have this probability.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub top_p: Option<f32>,
-    /// Only tokens that are at least so likely, as a part of the likeliest one's probability, are drawn from.
+    /// Samples from tokens with at least this fraction of the most likely token's probability.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_p: Option<f32>,
-    /// Above 1, tokens that were there before become less likely.
+    /// Above 1, tokens that have already occurred become less likely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repetition_penalty: Option<f32>,
-    /// The same seed gives the same text again.
+    /// The random seed. The same seed gives the same completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
-    /// Tells the probability of each token, and so many of the likeliest ones beside it.
+    /// Returns the log probability of each token, along with this many of the most likely alternatives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logprobs: Option<u8>,
-    /// Whether calls of tools are told apart from the text; else they are text.
+    /// Whether tool calls are parsed out of the completion, rather than returned as text.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tool_calls: bool,
-    /// When the text was asked for, in seconds since 1970: some models are told the date. `None` is the node's own time.
+    /// The time of the request, in seconds since 1970, since some models' prompts include the date. `None` uses the
+    /// node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_at: Option<u64>,
-    /// The beginning of the text, where another node has written one: this one goes on behind it.
+    /// A partial completion from another node, which this call resumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begun: Option<Box<TextBegun>>,
 }
 
-/// The beginning of a text whose node was lost.
+/// A partial completion whose node was lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TextBegun {
-    /// Its tokens, also those whose text was still held back. Empty where they follow the prompt.
+    /// The generated tokens, including those whose text was still held back. Empty if they are in the payload.
     pub tokens: Vec<u32>,
-    /// How many tokens follow the prompt, at the end of the payload: four bytes each, the lowest first.
+    /// The number of tokens that follow the prompt at the end of the payload, each as a little-endian `u32`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tokens_behind: u32,
-    /// How much text its caller has, in bytes.
+    /// The length of the text that the caller has received, in bytes.
     pub text_bytes: u64,
-    /// What wrote it, as its first item says: nothing else goes on with it.
+    /// The hash of the model's files, from the first item. Only a model with the same files may resume the completion.
     pub files: String,
 }
 
 impl GenerateParams {
-    /// The params for a text by this model, with everything as its files say.
+    /// Creates params with the model's defaults for every option.
     #[must_use]
     pub const fn new(model: ModelName) -> Self {
         Self {
@@ -99,7 +102,7 @@ impl GenerateParams {
         }
     }
 
-    /// These params and their payload, as they are sent.
+    /// Returns the params and payload to send. The tokens of a long partial completion move to the payload.
     #[must_use]
     pub fn to_send(&self, prompt: &Bytes) -> (Self, Bytes) {
         let mut params = self.clone();
@@ -114,10 +117,10 @@ impl GenerateParams {
         (params, payload.into())
     }
 
-    /// The other side: the params with all tokens, and the prompt.
+    /// Reverses [`Self::to_send`]: returns the params with all tokens, and the prompt.
     ///
     /// # Errors
-    /// The payload has not what the params say, or too much of it.
+    /// The payload does not match the params, or has too many tokens.
     pub fn received(mut self, mut payload: Bytes) -> Result<(Self, Bytes), Fault> {
         let Some(begun) = self.begun.as_mut().filter(|begun| 0 < begun.tokens_behind) else {
             return Ok((self, payload));
@@ -143,22 +146,22 @@ fn is_zero(number: &u32) -> bool {
 /// An item of the result of `generate_text`: a token, or the end.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GeneratedItem {
-    /// What the text goes on with. Empty where a letter is not whole yet, or a stop text may have begun.
+    /// The next fragment of text. Empty while a character is incomplete, or a stop sequence may have begun.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
-    /// What the model's reasoning goes on with, where the caller asked to have it separate. It comes before `text`.
+    /// The next fragment of the model's reasoning, if the caller requested it separately. It precedes `text`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reasoning: String,
-    /// The token's number; absent at the end, and in the empty items that keep a paused generation alive.
+    /// The token's id; absent at the end, and in the empty items that keep a paused generation alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u32>,
-    /// The token with its probability, and then the likeliest ones in its place, where that was asked for.
+    /// The token's log probability, followed by the most likely alternatives, if requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logprobs: Vec<TokenLogprob>,
-    /// Calls of tools that are whole now, where the caller wants them told apart.
+    /// The tool calls that this item completes, if the caller enabled tool call parsing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tool_calls: Vec<ToolCall>,
-    /// What writes the text, in the first item: the SHA-256 of the model's files, in hexadecimal digits.
+    /// The hexadecimal SHA-256 of the model's files, in the first item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
     /// What the node left out of the prompt, as the caller allowed it to, in the first item.
@@ -167,7 +170,7 @@ pub struct GeneratedItem {
     /// How many of the completion's tokens were reasoning, in the last item.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub reasoning_tokens: u32,
-    /// In the last item.
+    /// The finish reason and token counts, in the last item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<GeneratedEnd>,
 }
@@ -176,9 +179,9 @@ pub struct GeneratedItem {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Dropped {
-    /// The tools, because the model's chat template has no place for them.
+    /// Whether the tools were dropped, because the model's chat template does not support them.
     pub tools: bool,
-    /// This many of the oldest messages, because the conversation exceeds the context.
+    /// The number of oldest messages that were dropped, because the conversation exceeds the context.
     pub messages: u32,
 }
 
@@ -190,79 +193,79 @@ impl Dropped {
     }
 }
 
-/// A tool that the model wants to be called.
+/// A tool call generated by the model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToolCall {
-    /// Names the call in the message with its result.
+    /// The id by which the message with the tool's result refers to this call.
     pub id: String,
-    /// Which tool.
+    /// The tool's name.
     pub name: String,
-    /// What it is given: a JSON object, as the model wrote it.
+    /// The arguments: a JSON object, exactly as the model generated it.
     pub arguments: String,
 }
 
 /// A token with its probability.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenLogprob {
-    /// Its number.
+    /// The token's id.
     pub token: u32,
-    /// Its text by itself.
+    /// The token's text, decoded on its own.
     pub text: String,
-    /// Its bytes, where they are no whole letters; else empty.
+    /// The token's bytes if they are not complete UTF-8 characters; otherwise empty.
     #[serde(default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     pub bytes: Vec<u8>,
-    /// Natural logarithm of its probability.
+    /// The natural logarithm of the token's probability.
     pub logprob: f32,
 }
 
-/// How a text ended.
+/// The finish reason and token counts of a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GeneratedEnd {
-    /// Why.
+    /// Why the generation ended.
     pub reason: FinishReason,
-    /// Tokens of the prompt.
+    /// The number of prompt tokens.
     pub prompt_tokens: u32,
-    /// Those of them that the node knew from an earlier call.
+    /// The number of prompt tokens that the node had cached from an earlier call.
     #[serde(default)]
     pub cached_tokens: u32,
-    /// Tokens of the text, the one that ended it included.
+    /// The number of generated tokens, including the one that ended the completion.
     pub completion_tokens: u32,
 }
 
-/// Why a text ended.
+/// Why a generation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FinishReason {
-    /// The model ended it, or a stop text came.
+    /// The model ended the completion, or generated a stop sequence.
     Stop,
-    /// It has as many tokens as were asked for, or as the node has room for.
+    /// The completion reached `max_tokens` or the node's capacity.
     Length,
-    /// The model ended it with calls of tools. Only where the caller wants them told apart.
+    /// The model ended the completion with tool calls. Only if the caller enabled tool call parsing.
     #[serde(rename = "tool_calls")]
     ToolCalls,
 }
 
-/// What a language model can do.
+/// The capabilities of a language model.
 #[expect(clippy::struct_excessive_bools, reason = "independent capabilities, each a field on the wire")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TextModel {
-    /// Most tokens of a prompt and its answer.
+    /// The context length: the maximum number of tokens in a prompt and its completion together.
     pub context: u32,
-    /// Texts that the node writes at once.
+    /// The number of generations that the node runs concurrently.
     pub rows: u32,
-    /// Memory of one token, in bytes, while its text is kept.
+    /// The KV cache size per token, in bytes.
     pub token_bytes: u64,
-    /// Whether it answers messages; else it only goes on with texts.
+    /// Whether the model supports chat messages, rather than only text completion.
     #[serde(default)]
     pub chats: bool,
-    /// Whether it keeps answers to a `response_format` and a `tool_choice`; nodes of old releases pass over them.
+    /// Whether `response_format` and `tool_choice` are enforced. Nodes of earlier releases ignore them.
     #[serde(default)]
     pub keeps_schemas: bool,
-    /// Whether it calls tools, in a way that the node knows.
+    /// Whether the model generates tool calls in a format that the node can parse.
     #[serde(default)]
     pub calls_tools: bool,
-    /// Whether it writes reasoning before its response, in a format that the node can separate.
+    /// Whether the model generates reasoning before its response, in a format that the node can separate.
     #[serde(default)]
     pub reasons: bool,
     /// Which options of a prompt's document the node knows: [`TEXT_REVISION`], or 0 for older releases.

@@ -5,9 +5,9 @@
 pub struct TriggerKind {
     /// The value of `kind` in the settings, and of `trigger` in a station's status.
     pub name: &'static str,
-    /// The keys of `[stations.trigger]` that it needs.
+    /// The keys of `[stations.trigger]` that this kind requires.
     pub required: &'static [&'static str],
-    /// The keys that it also takes.
+    /// The optional keys of `[stations.trigger]` for this kind.
     pub optional: &'static [&'static str],
 }
 
@@ -21,7 +21,7 @@ macro_rules! kinds {
             $(#[$doc] pub const $constant: &Self = &Self { name: $name, required: &$required, optional: &$optional };)+
             /// Every kind.
             pub const ALL: &[&Self] = &[$(Self::$constant),+];
-            /// Their names, for messages and references.
+            /// The names of all kinds, for messages and references.
             pub const NAMES: &str = kinds!(@names $($name)+);
         }
     };

@@ -1,61 +1,62 @@
-//! What members tell each other about trust: whom the cluster trusts, and how one becomes a member.
+//! Messages for trust lists, enrolment and certificate renewal.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use crate::{ApiKey, ClusterId, NodeId, RevokedApiKey, Role};
 
-/// Authorities that a cluster may have at one time: the one that signs, and during a rotation the one before it.
+/// The maximum number of CAs in a cluster: the issuing CA and, during a rotation, its predecessor.
 pub const AUTHORITIES_MAX: usize = 2;
 
-/// Certificates and nodes that can be revoked at one time: a list of both fits an answer several times over.
+/// The maximum number of revoked certificates, and of revoked nodes. A list of both fits in a response several times
+/// over.
 pub const REVOKED_MAX: usize = 4096;
 
-/// Longest request for a certificate, in bytes. One of ours has about 300.
+/// The maximum size of a certificate signing request, in bytes. Lineside's own take about 300.
 pub const CSR_BYTES_MAX: usize = 4096;
 
-/// Names one state of a cluster's trust. Members tell it in greetings and gossip; whoever has a lower number asks for
-/// the list behind it.
+/// Identifies a version of the trust list. Members advertise it in greetings and gossip, and a member with a lower
+/// number fetches the newer list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TrustStamp {
-    /// Counts the changes. 0: no list is known.
+    /// The list's sequence number; 0 if no list is known.
     pub number: u64,
     /// The first eight bytes of the document's SHA-256, big-endian.
     pub hash: u64,
 }
 
-/// Whom a cluster trusts. Travels as the document of a [`SignedTrust`].
+/// A cluster's CAs, API keys and revocations. It is distributed as the document of a [`SignedTrust`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustList {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Counts the changes; only a higher number replaces a list.
+    /// The sequence number. A list is only replaced by one with a higher number.
     pub number: u64,
-    /// When it was signed, in seconds since 1970.
+    /// When the list was signed, in seconds since 1970.
     pub signed_at: u64,
     /// Generation of the authority that signs new certificates. A member with an older one renews soon.
     pub issuing: u32,
     /// The authorities, oldest first: one, or two during a rotation.
     pub authorities: Vec<TrustedAuthority>,
-    /// Nodes that lost their id, whatever certificate they show.
+    /// Revoked node ids, which are rejected whatever certificate they present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revoked_nodes: Vec<NodeId>,
-    /// API keys of clients over HTTP, in the order of their ids. One that is not in it is not accepted.
+    /// The API keys of HTTP clients, sorted by id. Any other key is rejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<ApiKey>,
-    /// Keys that were taken back, for whoever has a list from before that.
+    /// Revoked API keys, for members whose list predates the revocation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revoked_keys: Vec<RevokedApiKey>,
 }
 
-/// One authority and the certificates that it took back.
+/// A CA and its certificate revocation list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustedAuthority {
-    /// Counts the authorities of the cluster, from 1. Also in its name: `… CA g1`.
+    /// The CA's generation within the cluster, from 1. It also appears in the CA's name: `… CA g1`.
     pub generation: u32,
-    /// Its certificate, DER.
+    /// The CA's certificate, DER.
     pub certificate: ByteBuf,
-    /// Its newest certificate revocation list, DER.
+    /// The CA's newest certificate revocation list, DER.
     pub crl: ByteBuf,
 }
 
@@ -64,31 +65,31 @@ pub struct TrustedAuthority {
 pub struct SignedTrust {
     /// The [`TrustList`] in MessagePack, exactly as it was signed.
     pub document: ByteBuf,
-    /// One signature of each authority whose key there still is.
+    /// One signature from each CA whose key still exists.
     pub signatures: Vec<TrustSignature>,
 }
 
 /// A signature over a trust list's document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustSignature {
-    /// Which authority signed.
+    /// The generation of the signing CA.
     pub generation: u32,
     /// ECDSA P-256 with SHA-256, ASN.1, over `lineside trust list v1`, a zero byte, and the document.
     pub signature: ByteBuf,
 }
 
-/// The params of `enrol.join`, the one method of the protocol `lineside-join/1`.
+/// The params of `enrol.join`, a method of the protocol `lineside-join/1`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinParams {
-    /// The public part of the token.
+    /// The join token's public id.
     pub token: ByteArray<8>,
-    /// What the joiner wants to be; the token must be for the same role.
+    /// The requested role, which must match the token's.
     pub role: Role,
-    /// The joiner's name for people; a name in the token outranks it.
+    /// The joiner's display name. A name in the token takes precedence.
     pub name: String,
     /// A certificate request (PKCS #10, DER). Only its public key is used.
     pub csr: ByteBuf,
-    /// HMAC-SHA-256 that proves the token's secret on this very connection; see `docs/PROTOCOL.md`.
+    /// HMAC-SHA-256 that proves knowledge of the token's secret, bound to this connection; see `docs/PROTOCOL.md`.
     pub proof: ByteArray<32>,
 }
 
@@ -99,19 +100,19 @@ pub struct RenewParams {
     pub csr: ByteBuf,
 }
 
-/// The params of `enrol.renew`, the other method of the protocol `lineside-join/1`: for a certificate that opens no
-/// connection between members any more, because it is over.
+/// The params of `enrol.renew`, a method of the protocol `lineside-join/1`. It renews an expired certificate, which can
+/// no longer authenticate a connection between members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewExpiredParams {
     /// The certificate, DER.
     pub certificate: ByteBuf,
     /// A certificate request (PKCS #10, DER) for a fresh key. Only its public key is used.
     pub csr: ByteBuf,
-    /// Signature of the certificate's key that proves it on this very connection; see `docs/PROTOCOL.md`.
+    /// A signature that proves possession of the certificate's key, bound to this connection; see `docs/PROTOCOL.md`.
     pub proof: ByteBuf,
 }
 
-/// Names that one certificate for HTTPS can have.
+/// The maximum number of names in an HTTPS certificate.
 pub const WEB_NAMES_MAX: usize = 16;
 
 /// The params of `certs.web`.
@@ -123,13 +124,13 @@ pub struct WebParams {
     pub names: Vec<String>,
 }
 
-/// The result of `enrol.join`, `enrol.renew`, `certs.renew` and `certs.web`: a certificate and what belongs to it.
+/// The result of `enrol.join`, `enrol.renew`, `certs.renew` and `certs.web`: a certificate and the trust list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
-    /// The certificate, DER; behind it, during a rotation, the new authority's as signed by the old one. Of
-    /// `enrol.renew` none for whoever was revoked: `trust` says so.
+    /// The certificate in DER, followed during a rotation by the new CA's certificate, cross-signed by the old CA.
+    /// Empty if the caller of `enrol.renew` is revoked, which `trust` then shows.
     pub certificates: Vec<ByteBuf>,
-    /// Whom the cluster trusts.
+    /// The current trust list.
     pub trust: SignedTrust,
     /// The authority's clock, in seconds since 1970.
     pub now: u64,

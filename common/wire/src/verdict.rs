@@ -1,4 +1,4 @@
-//! The verdict on a part, as gateways, stations, records and the quality monitor have it.
+//! The verdict on a part, shared by gateways, stations, records and the quality monitor.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The parameter by which a gateway marks a response that its route found unsure.
 pub const UNSURE_PARAMETER: &str = "lineside_unsure";
 
-/// What became of a part.
+/// The outcome of a part's inspection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -25,7 +25,7 @@ pub enum Verdict {
     None,
 }
 
-/// A text is no [`Verdict`].
+/// The error for a string that is not a valid [`Verdict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a verdict is `ok`, `nok`, `unsure`, `error` or `none`")]
 pub struct InvalidVerdict;
@@ -34,7 +34,7 @@ impl Verdict {
     /// Every verdict.
     pub const ALL: [Self; 5] = [Self::Ok, Self::Nok, Self::Unsure, Self::Error, Self::None];
 
-    /// Its name in JSON, metrics, filters and the database.
+    /// Returns the verdict's name in JSON, metrics, filters and the database.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

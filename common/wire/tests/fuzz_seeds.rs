@@ -12,7 +12,7 @@ mod stable;
 #[path = "../../../tests/fuzz/src/wire.rs"]
 mod wire;
 
-/// Neighbours that each target tries: a second or two in an unoptimised build.
+/// The number of mutated seeds that each target tries: a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 20_000;
 
 #[test]
@@ -28,12 +28,12 @@ fn every_seed_and_its_neighbours_pass_the_message_target() {
 #[test]
 fn the_seeds_are_the_frames_that_members_send() {
     for target in ["frame", "message"] {
-        let wanted = wanted(target);
-        stable::write_if_wished(target, &wanted);
-        let there = stable::seeds(target);
-        for (name, bytes) in wanted {
+        let expected = expected(target);
+        stable::write_if_wished(target, &expected);
+        let stored = stable::seeds(target);
+        for (name, bytes) in expected {
             assert_eq!(
-                there.get(&name),
+                stored.get(&name),
                 Some(&bytes),
                 "tests/fuzz/seeds/{target}/{name} is not the sample; {}=1 writes it anew",
                 stable::WRITE
@@ -43,7 +43,7 @@ fn the_seeds_are_the_frames_that_members_send() {
 }
 
 /// The samples in the form that a target reads.
-fn wanted(target: &str) -> BTreeMap<String, Vec<u8>> {
+fn expected(target: &str) -> BTreeMap<String, Vec<u8>> {
     let all = [samples::examples(), samples::broken(), samples::further()].concat();
     let seed = |(name, frame): (&str, Vec<u8>)| {
         let seed = if target == "frame" { Some(frame) } else { as_message(&frame) };
@@ -52,7 +52,7 @@ fn wanted(target: &str) -> BTreeMap<String, Vec<u8>> {
     all.into_iter().filter_map(seed).collect()
 }
 
-/// A frame's document, led by its length, and its payload. `None` when the head announces what is not there.
+/// Returns a frame's length-prefixed document and its payload; `None` if the announced length exceeds a `u16`.
 fn as_message(frame: &[u8]) -> Option<Vec<u8>> {
     let (head, rest) = frame.split_at(FRAME_HEAD_BYTES);
     let length = u16::try_from(u32::from_le_bytes(head[4..8].try_into().unwrap())).ok()?;

@@ -1,4 +1,4 @@
-//! What strict MessagePack forbids is refused wherever it stands: as every kind of message, and by the check alone.
+//! Violations of strict MessagePack are rejected in every kind of message, and by `check_document` alone.
 
 use lineside_wire::{
     FaultCode,

@@ -1,4 +1,4 @@
-//! `docs/PROTOCOL.md` against the code: every example is decoded and made again, every table compared.
+//! Checks `docs/PROTOCOL.md` against the code: every example is decoded and re-encoded, and every table is compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,11 +26,10 @@ const CLOSE_CODES: &str = include_str!("../../mesh/src/error.rs");
 struct Example {
     name: &'static str,
     bytes: Vec<u8>,
-    says: Value,
+    description: Value,
 }
 
-/// A frame taken apart.
-struct Read {
+struct ParsedFrame {
     kind: FrameKind,
     document: Vec<u8>,
     payload: Bytes,
@@ -38,59 +37,62 @@ struct Read {
 
 #[test]
 fn every_example_is_there_and_says_what_it_holds() {
-    let told: Vec<_> = examples().into_iter().filter(|example| example.says["refused"].is_null()).collect();
-    assert_eq!(names(&told), samples::examples().iter().map(|(name, _)| *name).collect::<Vec<_>>());
-    for example in told {
+    let documented: Vec<_> =
+        examples().into_iter().filter(|example| example.description["refused"].is_null()).collect();
+    assert_eq!(names(&documented), samples::examples().iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    for example in documented {
         let name = example.name;
         let read = read(&example.bytes).unwrap_or_else(|refusal| panic!("{name}: {refusal}"));
         let mut seen = json!({
             "kind": format!("{:?}", read.kind).to_lowercase(),
-            "document": shown(&read.document),
+            "document": to_json(&read.document),
         });
         if let Some(tensors) = tensors(&read) {
             seen["tensors"] = tensors;
         }
         if let Some(trust) = trust(&read) {
-            seen["trust"] = shown(&trust.document);
+            seen["trust"] = to_json(&trust.document);
         }
-        assert_eq!(seen, example.says, "{name}");
+        assert_eq!(seen, example.description, "{name}");
     }
 }
 
 #[test]
 fn every_example_is_made_again_byte_by_byte() {
     let sent: BTreeMap<_, _> = samples::examples().into_iter().collect();
-    for example in examples().into_iter().filter(|example| example.says["refused"].is_null()) {
+    for example in examples().into_iter().filter(|example| example.description["refused"].is_null()) {
         let name = example.name;
         assert_eq!(sent.get(name), Some(&example.bytes), "{name} is not what members send");
         let read = read(&example.bytes).unwrap();
         let message = Message::decode(read.kind, &read.document).unwrap();
-        let again = encode(name, &message, &read.payload);
-        assert_eq!([vec![again.start], again.payload].concat().concat(), example.bytes, "{name}");
+        let encoded = encode(name, &message, &read.payload);
+        assert_eq!([vec![encoded.start], encoded.payload].concat().concat(), example.bytes, "{name}");
     }
 }
 
 #[test]
 fn every_refused_example_is_refused_as_the_document_says() {
-    let told: Vec<_> = examples().into_iter().filter(|example| !example.says["refused"].is_null()).collect();
+    let documented: Vec<_> =
+        examples().into_iter().filter(|example| !example.description["refused"].is_null()).collect();
     let sent = samples::broken();
-    assert_eq!(names(&told), sent.iter().map(|(name, _)| *name).collect::<Vec<_>>());
-    for (example, (name, bytes)) in told.into_iter().zip(sent) {
+    assert_eq!(names(&documented), sent.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    for (example, (name, bytes)) in documented.into_iter().zip(sent) {
         assert_eq!(example.bytes, bytes, "{name}");
         let (refused, then) = match read(&bytes) {
             Err(refusal) => (refusal, "the stream ends"),
-            Ok(Read { kind, document, .. }) => {
+            Ok(ParsedFrame { kind, document, .. }) => {
                 let error = Message::decode(kind, &document).expect_err(name);
                 (error.to_string(), error.fault_code().name())
             }
         };
-        assert_eq!(json!({"refused": refused, "then": then}), example.says, "{name}");
+        assert_eq!(json!({"refused": refused, "then": then}), example.description, "{name}");
     }
 }
 
 #[test]
 fn the_table_of_faults_is_the_one_in_the_code() {
-    let told: Vec<_> = table("code", "name", "executed").into_iter().map(|row| row[..4].to_vec()).collect();
+    let documented: Vec<_> =
+        table("code", "name", "executed").into_iter().map(|row| row[..4].to_vec()).collect();
     let yes = |flag| if flag { "yes" } else { "no" };
     let executed = |code: &FaultCode| match code.executed() {
         Executed::No => "no",
@@ -101,38 +103,38 @@ fn the_table_of_faults_is_the_one_in_the_code() {
         let cells = [code.number().to_string(), code.name().into(), executed(code).into()];
         cells.into_iter().chain([yes(code.retryable()).to_owned()]).collect::<Vec<_>>()
     };
-    assert_eq!(told, FaultCode::ALL.iter().map(row).collect::<Vec<_>>());
+    assert_eq!(documented, FaultCode::ALL.iter().map(row).collect::<Vec<_>>());
 }
 
 #[test]
 fn the_table_of_datatypes_is_the_one_in_the_code() {
-    let told: Vec<_> =
+    let documented: Vec<_> =
         table("datatype", "bytes per element", "what").into_iter().map(|row| row[..2].to_vec()).collect();
     let width = |datatype: Datatype| datatype.width().map_or("varies".to_owned(), |width| width.to_string());
     let row = |datatype: Datatype| vec![datatype.as_str().to_owned(), width(datatype)];
-    assert_eq!(told, Datatype::ALL.map(row));
+    assert_eq!(documented, Datatype::ALL.map(row));
 }
 
 #[test]
 fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
-    let told = table("method", "may be called by", "params");
-    let named: BTreeSet<_> = told.iter().map(|row| row[0].as_str()).collect();
+    let documented = table("method", "may be called by", "params");
+    let named: BTreeSet<_> = documented.iter().map(|row| row[0].as_str()).collect();
     let mut constants: BTreeMap<_, _> = constants(METHODS).chain(constants(ROLES)).collect();
     assert_eq!(constants.get("HELLO"), Some(&method::HELLO), "the constants were not found");
-    // The methods of another protocol: nobody with a role calls them.
+    // These methods belong to the join protocol, whose callers have no role.
     assert_eq!(constants.remove("ENROL_JOIN"), Some(method::ENROL_JOIN));
     assert_eq!(constants.remove("ENROL_RENEW"), Some(method::ENROL_RENEW));
     assert!(
         !ROLES.contains("(method::ENROL_")
             && DOCUMENT.contains("`enrol.join` and `enrol.renew` are in no row")
     );
-    // The only one of that module which is also served over QUIC.
+    // The only gateway method that is also served over QUIC.
     constants.insert("gateway_method::REQUESTS_LIST", lineside_wire::gateway_method::REQUESTS_LIST);
     assert_eq!(named, constants.values().copied().collect());
-    for row in told {
+    for row in documented {
         let (constant, _) = constants.iter().find(|(_, method)| **method == row[0]).unwrap();
-        let may = ROLES.lines().filter_map(|line| line.trim().strip_prefix('(')?.strip_suffix("),"));
-        let (_, roles) = may
+        let entries = ROLES.lines().filter_map(|line| line.trim().strip_prefix('(')?.strip_suffix("),"));
+        let (_, roles) = entries
             .filter_map(|entry| entry.split_once(", "))
             .find(|(method, _)| method.trim_start_matches("method::") == *constant)
             .unwrap_or_else(|| panic!("no role may call {}", row[0]));
@@ -145,7 +147,7 @@ fn every_method_is_in_the_table_with_the_roles_that_may_call_it() {
 #[test]
 fn the_limits_are_those_of_the_code() {
     let Limits { document_bytes_max, answer_bytes_max, payload_bytes_max } = Limits::default();
-    let wanted = BTreeMap::from([
+    let expected = BTreeMap::from([
         ("FRAME_HEAD_BYTES", FRAME_HEAD_BYTES as u64),
         ("document_bytes_max", document_bytes_max.into()),
         ("answer_bytes_max", answer_bytes_max.into()),
@@ -168,25 +170,25 @@ fn the_limits_are_those_of_the_code() {
         ("WEB_NAMES_MAX", WEB_NAMES_MAX as u64),
         ("CSR_BYTES_MAX", CSR_BYTES_MAX as u64),
     ]);
-    let told = table("limit", "value", "constant");
+    let documented = table("limit", "value", "constant");
     let number = |text: &str| text.split([' ', ',']).next().and_then(|digits| digits.parse::<u64>().ok());
-    let told: BTreeMap<_, _> =
-        told.iter().map(|row| (row[2].as_str(), number(&row[1]).expect("a number"))).collect();
-    assert_eq!(told, wanted);
+    let documented: BTreeMap<_, _> =
+        documented.iter().map(|row| (row[2].as_str(), number(&row[1]).expect("a number"))).collect();
+    assert_eq!(documented, expected);
 }
 
 #[test]
 fn every_closing_code_is_in_its_table() {
     let body = CLOSE_CODES.split_once("pub enum CloseCode {").expect("the codes").1;
     let body = body.split_once('}').expect("their end").0;
-    let wanted: Vec<_> = body
+    let expected: Vec<_> = body
         .lines()
         .filter_map(|line| line.trim().strip_suffix(',')?.split_once(" = "))
         .map(|(name, code)| [code.to_owned(), name.to_owned()])
         .collect();
-    assert!(!wanted.is_empty());
-    let told = table("code", "name", "when");
-    assert_eq!(told.iter().map(|row| [row[0].clone(), row[1].clone()]).collect::<Vec<_>>(), wanted);
+    assert!(!expected.is_empty());
+    let documented = table("code", "name", "when");
+    assert_eq!(documented.iter().map(|row| [row[0].clone(), row[1].clone()]).collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -209,7 +211,7 @@ fn examples() -> Vec<Example> {
     let mut examples = Vec::new();
     let mut rest = FRAMES;
     while let Some((_, block)) = rest.split_once("\n```hex ") {
-        let (block, behind) = block.split_once("\n```\n").expect("a hex block ends");
+        let (block, after) = block.split_once("\n```\n").expect("a hex block ends");
         let (name, lines) = block.split_once('\n').expect("a hex block has a name and lines");
         let digits = lines.lines().map(|line| line.split('#').next().unwrap_or(""));
         let bytes = digits.flat_map(str::split_whitespace);
@@ -217,11 +219,11 @@ fn examples() -> Vec<Example> {
             bytes.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_else(|_| panic!("{name}: {pair}")));
         let fence = format!("\n```json {name}\n");
         let decoded = DOCUMENT.split_once(&fence).or_else(|| FRAMES.split_once(&fence));
-        let (_, says) = decoded.unwrap_or_else(|| panic!("{name} has no json block"));
-        let (says, _) = says.split_once("\n```\n").expect("a json block ends");
-        let says = serde_json::from_str(says).unwrap_or_else(|error| panic!("{name}: {error}"));
-        examples.push(Example { name, bytes: bytes.collect(), says });
-        rest = behind;
+        let (_, description) = decoded.unwrap_or_else(|| panic!("{name} has no json block"));
+        let (description, _) = description.split_once("\n```\n").expect("a json block ends");
+        let description = serde_json::from_str(description).unwrap_or_else(|error| panic!("{name}: {error}"));
+        examples.push(Example { name, bytes: bytes.collect(), description });
+        rest = after;
     }
     examples
 }
@@ -249,32 +251,32 @@ fn constants(source: &'static str) -> impl Iterator<Item = (&'static str, &'stat
     })
 }
 
-/// Takes a frame apart; the text says why it is none.
-fn read(bytes: &[u8]) -> Result<Read, String> {
+/// Splits a frame into kind, document and payload, or returns why it is invalid.
+fn read(bytes: &[u8]) -> Result<ParsedFrame, String> {
     let (head, rest) = bytes.split_first_chunk::<FRAME_HEAD_BYTES>().ok_or("shorter than a head")?;
     let head = FrameHead::decode(head, &Limits::default()).map_err(|error| error.to_string())?;
     let (document, payload) = rest.split_at_checked(head.document_length as usize).ok_or("short")?;
     assert_eq!(payload.len(), head.payload_length as usize, "the payload's length");
-    Ok(Read { kind: head.kind, document: document.to_vec(), payload: Bytes::copy_from_slice(payload) })
+    Ok(ParsedFrame { kind: head.kind, document: document.to_vec(), payload: Bytes::copy_from_slice(payload) })
 }
 
-/// A document in JSON's words. Bytes, which JSON has not, are shown as a map `{"bin": …}`: short ones in hexadecimal,
-/// long ones by their length.
-fn shown(document: &[u8]) -> Value {
-    rmp_serde::from_slice::<Shown>(document).unwrap().0
+/// Converts a document to JSON. Byte strings, which JSON lacks, become a map `{"bin": …}`: short ones in hexadecimal,
+/// long ones as their length.
+fn to_json(document: &[u8]) -> Value {
+    rmp_serde::from_slice::<JsonValue>(document).unwrap().0
 }
 
-struct Shown(Value);
+struct JsonValue(Value);
 
-impl<'de> Deserialize<'de> for Shown {
+impl<'de> Deserialize<'de> for JsonValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Showing).map(Self)
+        deserializer.deserialize_any(JsonVisitor).map(Self)
     }
 }
 
-struct Showing;
+struct JsonVisitor;
 
-impl<'de> de::Visitor<'de> for Showing {
+impl<'de> de::Visitor<'de> for JsonVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -304,13 +306,13 @@ impl<'de> de::Visitor<'de> for Showing {
     fn visit_bytes<E>(self, value: &[u8]) -> Result<Value, E> {
         const SHOWN_BYTES_MAX: usize = 32;
         let digits = value.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ");
-        let told = if value.len() <= SHOWN_BYTES_MAX { digits } else { format!("{} bytes", value.len()) };
-        Ok(json!({ "bin": told }))
+        let text = if value.len() <= SHOWN_BYTES_MAX { digits } else { format!("{} bytes", value.len()) };
+        Ok(json!({ "bin": text }))
     }
 
     fn visit_seq<A: de::SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let mut array = Vec::new();
-        while let Some(Shown(element)) = elements.next_element()? {
+        while let Some(JsonValue(element)) = elements.next_element()? {
             array.push(element);
         }
         Ok(array.into())
@@ -318,15 +320,15 @@ impl<'de> de::Visitor<'de> for Showing {
 
     fn visit_map<A: de::MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
-        while let Some((key, Shown(value))) = entries.next_entry::<String, _>()? {
+        while let Some((key, JsonValue(value))) = entries.next_entry::<String, _>()? {
             map.insert(key, value);
         }
         Ok(map.into())
     }
 }
 
-/// The trust list in an answer, with its document read and written again.
-fn trust(read: &Read) -> Option<SignedTrust> {
+/// Returns the trust list in a response, and checks that its document round-trips.
+fn trust(read: &ParsedFrame) -> Option<SignedTrust> {
     let Message::Response { result, .. } = Message::decode(read.kind, &read.document).unwrap() else {
         return None;
     };
@@ -340,8 +342,8 @@ fn trust(read: &Read) -> Option<SignedTrust> {
     Some(trust)
 }
 
-/// The tensors of a call or its answer: names and values.
-fn tensors(read: &Read) -> Option<Value> {
+/// The tensors of a request or response: names and values.
+fn tensors(read: &ParsedFrame) -> Option<Value> {
     let headers: Vec<TensorHeader> = match Message::decode(read.kind, &read.document).unwrap() {
         Message::Request { method: method::INFER, params, .. } => {
             decode_part::<InferParams>(params).unwrap().inputs
@@ -357,7 +359,7 @@ fn tensors(read: &Read) -> Option<Value> {
     Some(split.into_iter().map(|tensor| (tensor.name, values(&tensor.bytes))).collect())
 }
 
-/// Writes a message again from its types.
+/// Re-encodes a message from its typed form.
 fn encode(name: &str, message: &Message<'_>, payload: &Bytes) -> EncodedFrame {
     let none = PayloadBuilder::new();
     let joined = |headers: Vec<TensorHeader>| join_tensors(&split_tensors(headers, payload).unwrap()).1;

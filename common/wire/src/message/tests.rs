@@ -80,7 +80,7 @@ fn a_member_of_another_kind_is_unknown() {
     for kind in [FrameKind::Request, FrameKind::Response] {
         assert!(matches!(Message::decode(kind, both), Err(InvalidMessage::UnknownMember(_))), "{kind:?}");
     }
-    // With an id it would want an answer: the head and the document disagree.
+    // An id implies a request, so the head and the document disagree.
     let call = b"\x82\xa2id\x01\xa6method\xa4ping";
     assert_eq!(
         Message::decode(FrameKind::Notification, call),

@@ -10,7 +10,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 
 /// A certificate of ours has about 600 bytes, an authority's certificate fewer.
 const CERTIFICATE_BYTES: usize = 1024;
-/// An entry of a revocation list: a serial number of 16 bytes, a time, and what is around them.
+/// An entry of a revocation list: a serial number of 16 bytes, a time, and their DER framing.
 const CRL_ENTRY_BYTES: usize = 48;
 
 fn list(authorities: usize, revoked: usize) -> TrustList {
@@ -52,7 +52,7 @@ fn join(csr_bytes: usize, name: &str) -> JoinParams {
     }
 }
 
-fn again<T: Serialize + DeserializeOwned>(value: &T) -> T {
+fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
     decode_part(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
 
@@ -70,11 +70,11 @@ fn key(number: u64, pattern_bytes: usize) -> ApiKey {
     }
 }
 
-/// As many bytes of keys as there can be, and as many that were revoked.
+/// Fills a list with keys and revoked keys up to the limits.
 fn with_keys(list: TrustList) -> TrustList {
     let bytes = |keys: &[ApiKey]| rmp_serde::to_vec_named(keys).unwrap().len();
-    let room = API_KEYS_BYTES_MAX / API_KEYS_MAX - bytes(&[key(0, 0)]) - 4;
-    let keys: Vec<_> = (0..API_KEYS_MAX as u64).map(|number| key(number, room)).collect();
+    let padding = API_KEYS_BYTES_MAX / API_KEYS_MAX - bytes(&[key(0, 0)]) - 4;
+    let keys: Vec<_> = (0..API_KEYS_MAX as u64).map(|number| key(number, padding)).collect();
     assert!((API_KEYS_BYTES_MAX * 95 / 100..=API_KEYS_BYTES_MAX).contains(&bytes(&keys)), "{}", bytes(&keys));
     let revoked = |number: u64| RevokedApiKey {
         at: u64::MAX,
@@ -93,10 +93,10 @@ fn the_longest_trust_list_fits_an_answer_beside_a_certificate() {
     };
     assert!(enrolled.trust.document.len() <= 1 << 20, "{} bytes", enrolled.trust.document.len());
     let frame = EncodedFrame::response(RequestId(1), &enrolled, None, PayloadBuilder::new());
-    let most = Limits::default().answer_bytes_max as usize;
-    assert!(2 * frame.len() <= most, "{} bytes of {most} leave no room", frame.len());
+    let limit = Limits::default().answer_bytes_max as usize;
+    assert!(2 * frame.len() <= limit, "{} bytes of {limit} leave no room", frame.len());
     assert_eq!(check_document(&frame.start[crate::FRAME_HEAD_BYTES..]), Ok(()));
-    assert_eq!(again(&enrolled), enrolled);
+    assert_eq!(round_trip(&enrolled), enrolled);
 }
 
 #[test]
@@ -153,9 +153,9 @@ fn a_list_without_revoked_nodes_says_nothing_of_them_and_one_with_says_each() {
     assert!(
         !none.windows(7).any(|bytes| bytes == b"revoked") && !none.windows(4).any(|bytes| bytes == b"keys")
     );
-    assert_eq!(again(&list(1, 0)), list(1, 0));
-    assert_eq!(again(&list(2, 3)), list(2, 3));
-    assert_eq!(again(&with_keys(list(1, 1))), with_keys(list(1, 1)));
+    assert_eq!(round_trip(&list(1, 0)), list(1, 0));
+    assert_eq!(round_trip(&list(2, 3)), list(2, 3));
+    assert_eq!(round_trip(&with_keys(list(1, 1))), with_keys(list(1, 1)));
 }
 
 #[test]
@@ -163,5 +163,5 @@ fn a_stamp_is_ordered_by_its_number_first() {
     let stamp = |number, hash| TrustStamp { number, hash };
     assert!(stamp(1, u64::MAX) < stamp(2, 0) && stamp(2, 0) < stamp(2, 1));
     assert_eq!(TrustStamp::default().number, 0);
-    assert_eq!(again(&stamp(u64::MAX, u64::MAX)), stamp(u64::MAX, u64::MAX));
+    assert_eq!(round_trip(&stamp(u64::MAX, u64::MAX)), stamp(u64::MAX, u64::MAX));
 }

@@ -1,4 +1,4 @@
-//! Frames as members send them, by name. `docs/PROTOCOL.md` shows them and the fuzz targets begin with them.
+//! Frames as members send them, by name. `docs/PROTOCOL.md` shows them and the fuzz targets use them as seeds.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 const PRESS: NodeId = NodeId::from_bytes([0xa1; 16]);
 const GATE: NodeId = NodeId::from_bytes([0xb2; 16]);
 
-/// The clock of those who greet, in milliseconds: 2026-11-24 10:07 UTC.
+/// The clock in greetings, in milliseconds: 2026-11-24 10:07 UTC.
 const CLOCK_MS: u64 = 1_795_514_820_000;
 
 /// The examples of the document, in its order: well-formed frames.
@@ -47,11 +47,11 @@ pub(crate) fn examples() -> Vec<(&'static str, Vec<u8>)> {
         parameters: BTreeMap::new(),
     };
     let busy = Fault::new(FaultCode::Busy, "8 calls wait").retry_after_ms(20);
-    let unread = Fault::new(FaultCode::ParseError, "invalid document: 3 bytes follow the document");
+    let parse_error = Fault::new(FaultCode::ParseError, "invalid document: 3 bytes follow the document");
     let cancel = EncodedFrame::notification(method::CANCEL, &CancelParams { id: RequestId(4) });
     vec![
-        ("hello-request", flat(request(1, method::HELLO, &guest()))),
-        ("hello-response", flat(response(1, &host()))),
+        ("hello-request", flat(request(1, method::HELLO, &client_greeting()))),
+        ("hello-response", flat(response(1, &gateway_greeting()))),
         ("ping-request", flat(request(2, method::PING, &Empty {}))),
         ("ping-response", flat(response(2, &Empty {}))),
         (
@@ -76,7 +76,7 @@ pub(crate) fn examples() -> Vec<(&'static str, Vec<u8>)> {
                 cancel,
             ])),
         ),
-        ("refusal", flat(EncodedFrame::error(None, &unread, None))),
+        ("refusal", flat(EncodedFrame::error(None, &parse_error, None))),
         ("trust-request", flat(request(6, method::TRUST_GET, &Empty {}))),
         ("trust-response", flat(response(6, &trust::signed(&trust::rotating())))),
         ("join-request", flat(request(1, method::ENROL_JOIN, &trust::join()))),
@@ -85,7 +85,7 @@ pub(crate) fn examples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The examples of the document that are refused, in its order.
+/// The examples of the document that are rejected, in its order.
 pub(crate) fn broken() -> Vec<(&'static str, Vec<u8>)> {
     let mut endless = FrameHead { kind: FrameKind::Request, document_length: 0, payload_length: 0 }.encode();
     endless[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -107,7 +107,7 @@ pub(crate) fn broken() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Frames that the document does not show: what else the fuzz targets begin with.
+/// Additional fuzz seeds, which the document does not show.
 pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
     let words = bytes_tensor([&b"weld"[..], b"", b"press"]).unwrap();
     let (inputs, payload) = join_tensors(&[
@@ -153,7 +153,7 @@ pub(crate) fn further() -> Vec<(&'static str, Vec<u8>)> {
         in_flight: 17,
         slots: 12,
     };
-    let greeting = Greeting { member: Some(state()), ..host() };
+    let greeting = Greeting { member: Some(state()), ..gateway_greeting() };
     vec![
         (
             "infer-many-kinds",
@@ -209,13 +209,11 @@ const fn load(queued: u32) -> LoadReport {
     LoadReport { running: 2, queued, slots: 4, limit: 0, call_us: 0 }
 }
 
-/// What a client says of itself.
-fn guest() -> Greeting {
+fn client_greeting() -> Greeting {
     Greeting { protocol: PROTOCOL_VERSION, cluster: CLUSTER, member: None, clock_ms: CLOCK_MS }
 }
 
-/// What a gateway says of itself.
-fn host() -> Greeting {
+fn gateway_greeting() -> Greeting {
     let member = MemberState {
         name: "gate-1".into(),
         software: "0.1.0".into(),

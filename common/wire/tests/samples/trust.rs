@@ -1,5 +1,5 @@
-//! What members tell each other about trust, and how one joins. Where a certificate belongs stand five bytes: frames
-//! are the subject here, and `lineside-certs` has the certificates.
+//! Sample trust and enrolment messages. Certificates are five-byte placeholders: these samples test frames, and
+//! `lineside-certs` tests certificates.
 
 use lineside_wire::{
     Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, Role, SignedTrust,
@@ -18,7 +18,7 @@ const CSR: &str = "3081ba306202010030003059301306072a8648ce3d020106082a8648ce3d0
     94d4462299a000300a06082a8648ce3d0403020348003045022100eafaadaccc59cdf47193f5113268f44a952bd275a9\
     e5d974e394d1e5c77ed5dc02201f4340827e0aeb1f7724bb85dee8f054fd82d3dd53622bbc6924b72d5df592ed";
 
-/// The proof of the document's token for that request; a test of `lineside-certs` checks it.
+/// The proof of the document's token for [`CSR`]; a test of `lineside-certs` checks it.
 const PROOF: &str = "e56455f20ce0669cd2efeaeee65146453bc47510bf7ef3f9f06008bc4db67637";
 
 /// A cluster with one authority and nothing revoked.
@@ -35,7 +35,7 @@ pub(crate) fn first() -> TrustList {
     }
 }
 
-/// The same cluster in a rotation, with a node that was revoked.
+/// The cluster of [`first`] during a CA rotation, with one revoked node.
 pub(crate) fn rotating() -> TrustList {
     TrustList {
         number: 4,
@@ -69,7 +69,7 @@ pub(crate) fn join() -> JoinParams {
     }
 }
 
-/// Another role, no name of its own, and a request as long as it may be.
+/// A client's join request, without a name and with a CSR of the maximum size.
 pub(crate) fn join_of_a_client() -> JoinParams {
     JoinParams {
         token: ByteArray::new([0xff; 8]),
@@ -96,13 +96,13 @@ pub(crate) fn renew() -> RenewParams {
     RenewParams { csr: ByteBuf::from(bytes(CSR)) }
 }
 
-/// The same request, with a certificate that is over.
+/// A renewal request with an expired certificate.
 pub(crate) fn renew_expired() -> RenewExpiredParams {
     let proof = ByteBuf::from([0x30, 6, 2, 1, 1, 2, 1, 1]);
     RenewExpiredParams { certificate: der(0x21), csr: ByteBuf::from(bytes(CSR)), proof }
 }
 
-/// During a rotation the new authority's certificate, as signed by the old one, comes along.
+/// A renewal during a rotation, which includes the new CA's certificate, cross-signed by the old CA.
 pub(crate) fn renewed() -> Enrolled {
     Enrolled { certificates: vec![der(0x22), der(0x23)], trust: signed(&rotating()), now: u64::MAX }
 }
@@ -112,7 +112,7 @@ fn authority(generation: u32) -> TrustedAuthority {
     TrustedAuthority { generation, certificate: der(number), crl: der(0x10 + number) }
 }
 
-/// The shortest thing that looks like DER and is recognised in a dump.
+/// A minimal DER value that is easy to recognise in a dump.
 fn der(number: u8) -> ByteBuf {
     ByteBuf::from([0x30, 3, 2, 1, number])
 }
