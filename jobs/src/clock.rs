@@ -1,4 +1,4 @@
-//! The clock of jobs: the system's time, without its jumps.
+//! The job clock: system time, without its jumps.
 //!
 //! Retention, deadlines and retries are durations, but are stored as times. So while the system's clock disagrees with the
 //! time since boot, [`now`] follows the latter. A jump that lasts is a correction: it is adopted, and the stored times move
@@ -22,13 +22,14 @@ use tracing::{debug, info, warn};
 
 use crate::{JobStore, StoreError, UnixMs};
 
-/// Largest difference between the two clocks that is no jump: a leap second fits.
+/// The largest difference between the two clocks that does not count as a jump. It allows for a leap second.
 const SLACK_MS: i64 = 2_000;
 
 /// How long a jump must last to be adopted.
 const ADOPT_AFTER_MS: i64 = 5 * 60_000;
 
-/// Uptime until which a jump forward is adopted at once: a board without a battery first hears a time server then.
+/// Uptime until which a jump forward is adopted at once: a board without a battery first synchronises with a time
+/// server in this phase.
 const BOOT_PHASE_MS: i64 = 10 * 60_000;
 
 /// How long nothing expires after a reboot, where a wrong clock looks like a long downtime. A correction is adopted sooner.
@@ -40,13 +41,13 @@ const SAVE_EVERY_MS: i64 = 5 * 60_000;
 /// The saved state is one short line.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// Also counts while the machine sleeps.
+/// The uptime clock, which keeps counting during suspend.
 #[cfg(target_os = "linux")]
 const UPTIME: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const UPTIME: ClockId = ClockId::Monotonic;
 
-/// The time of boot by the clock of jobs.
+/// The time of boot by the job clock.
 static OFFSET: LazyLock<AtomicI64> = LazyLock::new(|| AtomicI64::new(Reading::take().offset()));
 
 /// Returns the time for everything that is stored with jobs or compared with it.
@@ -180,7 +181,7 @@ impl Reading {
     }
 }
 
-/// Tells a correction from a passing jump. Pure.
+/// Distinguishes a clock correction from a transient jump. Pure.
 #[derive(Clone, Debug)]
 struct Follower {
     offset: i64,

@@ -1,4 +1,4 @@
-//! Requests and answers without their bodies, as stores and engines keep them beside these.
+//! Request and response heads, which the stores save separately from the bodies.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ impl RequestHead {
     }
 }
 
-/// An answer without its body.
+/// A response without its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AnswerHead {
     status: u16,

@@ -1,4 +1,4 @@
-//! The name of a job.
+//! Job ids.
 
 use std::{fmt, str::FromStr};
 
@@ -7,23 +7,23 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::UnixMs;
 
-/// Names a job and the member that took it, so that every gateway knows whom to ask.
+/// Identifies a job and the member that accepted it, so that any gateway can route requests for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId {
-    /// The member whose store has it.
+    /// The member that stores the job.
     pub member: NodeId,
-    /// Grows with the time, and can be guessed: who may see a job is decided by its owner.
+    /// A number that increases with time. It is guessable, so access is controlled by the job's owner instead.
     pub number: u64,
 }
 
 impl JobId {
-    /// When it was given to a job.
+    /// Returns the time at which the id was assigned.
     pub(crate) const fn time(self) -> UnixMs {
         self.number >> RANDOM_BITS
     }
 }
 
-/// A text that names no job.
+/// The error for a string that is not a valid job id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a job id: expected a member's id, a hyphen, and 16 hexadecimal digits")]
 pub struct InvalidJobId(String);
@@ -61,7 +61,7 @@ impl<'de> Deserialize<'de> for JobId {
     }
 }
 
-/// Bits of a job's number that are random; the time is in those before them.
+/// The number of random low bits in a job's number. The high bits hold the time.
 pub(crate) const RANDOM_BITS: u32 = 22;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What is stored of a job.
+//! The stored data of a job.
 
 use bytes::Bytes;
 use lineside_wire::NodeId;
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobId, UnixMs};
 
-/// Who made a job, and may see it.
+/// The caller that submitted a job, and may access it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
-    /// Somebody for whom nobody vouches.
+    /// An unauthenticated caller.
     #[default]
     Anybody,
     /// The holder of an API key: the key's id, never the key.
@@ -19,7 +19,7 @@ pub enum Owner {
 }
 
 impl Owner {
-    /// As a store keeps it. The lengths tell the kinds apart.
+    /// Returns the stored encoding, whose length identifies the variant.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         match self {
@@ -29,7 +29,7 @@ impl Owner {
         }
     }
 
-    /// The owner that these bytes are, if they are one.
+    /// Decodes an owner; `None` if the length is invalid.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         match bytes.len() {
@@ -41,40 +41,40 @@ impl Owner {
     }
 }
 
-/// The request that a job stands for.
+/// The HTTP request that a job executes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// `POST`, for example.
+    /// The HTTP method, such as `POST`.
     pub method: String,
     /// Path and query.
     pub target: String,
-    /// Those that its answer depends on. Never the one with the key.
+    /// The headers that affect the response. Never includes the API key.
     pub headers: Vec<(String, String)>,
-    /// As it came.
+    /// The body, as received.
     pub body: Bytes,
 }
 
-/// The answer to a request, as its caller would have had it at once.
+/// The HTTP response to a job's request, identical to what a synchronous caller would get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
-    /// Names and values.
+    /// The headers, as names and values.
     pub headers: Vec<(String, String)>,
-    /// As it was made.
+    /// The unmodified body.
     pub body: Bytes,
 }
 
-/// Who wants to be told of a job.
+/// The destination of a job's notifications.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// `http://…`, or what the broker calls an address.
+    /// An HTTP URL, or an address at the broker.
     pub url: String,
-    /// The broker that carries it there; `None`: a request by HTTP.
+    /// The broker that delivers the notifications; `None` for HTTP.
     pub broker: Option<String>,
-    /// Whether to tell that it runs.
+    /// Whether to notify when the job starts.
     pub at_start: bool,
-    /// Whether to tell that it ended.
+    /// Whether to notify when the job ends.
     pub at_end: bool,
     /// Whether the end is reported only if the job has an output.
     #[serde(default)]
@@ -84,42 +84,42 @@ pub struct Webhook {
     pub retried_at: UnixMs,
 }
 
-/// Where a priority stands in the queue: 1 first, 0 last.
+/// Maps a priority to its sort key in the queue: 1 comes first, 0 last.
 pub(crate) fn rank(priority: u8) -> i64 {
     if priority == 0 { 256 } else { i64::from(priority) }
 }
 
-/// A job that is handed in.
+/// A job to submit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewJob {
-    /// Whose it is.
+    /// The submitting caller.
     pub owner: Owner,
-    /// The model that it runs.
+    /// The model to run.
     pub model: String,
-    /// Its version, where the request names one.
+    /// The model version, if the request specifies one.
     pub version: Option<String>,
-    /// What it sends.
+    /// The request to execute.
     pub request: Request,
-    /// 1 is the highest; 0, of a request that names none, comes last.
+    /// The priority, where 1 is the highest. 0 means unspecified, and comes last.
     pub priority: u8,
-    /// It does not run before.
+    /// The earliest start time.
     pub scheduled_at: Option<UnixMs>,
-    /// It is cancelled then, whether it runs or not.
+    /// The deadline at which the job is cancelled, even if it is running.
     pub cancel_at: Option<UnixMs>,
-    /// The caller's name for it: handed in again under the same name, it is the same job.
+    /// A key chosen by the caller. Resubmitting with the same key returns the same job.
     pub idempotency_key: Option<String>,
-    /// Who is told of it.
+    /// Where to send notifications.
     pub webhook: Option<Webhook>,
-    /// The batch that it is part of, and its name there.
+    /// The number of the job's batch, and the job's custom id within it.
     pub part_of: Option<(u64, String)>,
 }
 
-/// What callers keep beside their jobs.
+/// The kind of a document, which callers store alongside their jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A file that was handed in.
+    /// An uploaded file.
     File,
-    /// A batch: jobs that were handed in together.
+    /// A batch of jobs that were submitted together.
     Batch,
 }
 
@@ -132,57 +132,57 @@ impl Kind {
     }
 }
 
-/// Something that is to be kept.
+/// A document to store.
 #[derive(Clone, Debug)]
 pub struct NewDocument {
-    /// What it is.
+    /// The kind of document.
     pub kind: Kind,
-    /// Whose it is.
+    /// The caller that owns the document.
     pub owner: Owner,
-    /// What its replicator says of it.
+    /// The document's metadata, as JSON.
     pub head: String,
-    /// Its content.
+    /// The document's content.
     pub body: Bytes,
-    /// When it is deleted.
+    /// When the document is deleted.
     pub expires_at: UnixMs,
-    /// The last part of its id, where jobs name it already as their batch.
+    /// The number for the document's id, if jobs already refer to it as their batch.
     pub number: Option<u64>,
 }
 
-/// Something that is kept, without its content.
+/// A stored document, without its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// Names it everywhere, like a job.
+    /// The document's cluster-wide id, in the format of a job id.
     pub id: JobId,
-    /// What it is.
+    /// The kind of document.
     pub kind: Kind,
-    /// Whose it is.
+    /// The caller that owns the document.
     pub owner: Owner,
-    /// What its replicator says of it.
+    /// The document's metadata, as JSON.
     pub head: String,
-    /// When it was handed in.
+    /// When the document was stored.
     pub created_at: UnixMs,
-    /// When it is deleted.
+    /// When the document is deleted.
     pub expires_at: UnixMs,
-    /// How long its content is.
+    /// The size of the content, in bytes.
     pub bytes: u64,
 }
 
-/// How far a job is.
+/// The state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Not before its time, or before the next try.
+    /// The job is waiting for its scheduled time or its next retry.
     Delayed,
-    /// It runs when its turn comes.
+    /// The job is queued.
     Waiting,
-    /// A node works on it.
+    /// The job is running on a node.
     Running,
-    /// Its answer can be fetched.
+    /// The job succeeded, and its response can be fetched.
     Succeeded,
-    /// Kept with every reason, for a person to run it again.
+    /// The job failed. It is retained with every attempt's error, and can be retried manually.
     Failed,
-    /// By its owner, or because its time was over.
+    /// The job was cancelled by its owner or at its deadline.
     Canceled,
 }
 
@@ -190,7 +190,7 @@ impl Status {
     pub(crate) const ALL: [Self; 6] =
         [Self::Delayed, Self::Waiting, Self::Running, Self::Succeeded, Self::Failed, Self::Canceled];
 
-    /// The word in the store.
+    /// Returns the state's name in the store.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Delayed => "delayed",
@@ -202,70 +202,71 @@ impl Status {
         }
     }
 
-    /// Whether nothing more happens to it by itself.
+    /// Whether the state is terminal, so that only a manual retry can change it.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Canceled)
     }
 }
 
-/// One try to run a job that came to nothing.
+/// A failed attempt to run a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Counts from 1.
+    /// The attempt number, from 1.
     pub number: u32,
-    /// When it was given up.
+    /// When the attempt ended.
     pub ended_at: UnixMs,
-    /// Why it came to nothing.
+    /// Why the attempt failed.
     pub reason: String,
 }
 
-/// A job without what it sends and gets.
+/// A job's metadata, without its request and response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// Names it in its store.
+    /// The job's id in the local store.
     pub id: JobId,
-    /// Its id everywhere else, where another member took it and this one has taken it over.
+    /// The job's original id, if this member took it over from another.
     pub known_as: Option<JobId>,
-    /// Whose it is.
+    /// The caller that submitted the job.
     pub owner: Owner,
-    /// The model that it runs.
+    /// The model to run.
     pub model: String,
-    /// Its version, where the request names one.
+    /// The model version, if the request specifies one.
     pub version: Option<String>,
-    /// How far it is.
+    /// The job's state.
     pub status: Status,
-    /// 1 is the highest; 0 comes last.
+    /// The priority, where 1 is the highest and 0 comes last.
     pub priority: u8,
-    /// When it was handed in.
+    /// When the job was submitted.
     pub created_at: UnixMs,
-    /// When it may run, if that was not at once.
+    /// The earliest start time, if the job was delayed.
     pub scheduled_at: Option<UnixMs>,
-    /// When it is cancelled, if it has not ended.
+    /// The deadline at which the job is cancelled, unless it has ended.
     pub cancel_at: Option<UnixMs>,
-    /// When it ran first.
+    /// When the first attempt started.
     pub started_at: Option<UnixMs>,
-    /// When it succeeded, failed or was cancelled.
+    /// When the job succeeded, failed or was cancelled.
     pub ended_at: Option<UnixMs>,
-    /// When it is deleted, with its result.
+    /// When the job and its result are deleted.
     pub expires_at: Option<UnixMs>,
-    /// The latest try; 0 before the first.
+    /// The number of the latest attempt; 0 before the first.
     pub attempt: u32,
-    /// Tries since it was handed in, or since a person had it run again.
+    /// The number of attempts since submission or the last manual retry.
     pub tries: u32,
-    /// What came of the tries that failed.
+    /// The failed attempts.
     pub attempts: Vec<Attempt>,
-    /// Its name in its batch.
+    /// The caller's id for the job within its batch.
     pub custom_id: Option<String>,
-    /// Servers that have a copy of it, beside the disk of its member.
+    /// The number of servers that hold a replica, in addition to the member's own disk.
     pub copies: u8,
-    /// Jobs of its model that certainly start before it, 10,000 at most; `None` unless it waits and was asked for by itself.
+    /// The number of the model's jobs that are certain to start earlier, capped at 10,000. Only set for a waiting job
+    /// that is fetched individually.
     pub ahead: Option<u64>,
-    /// Grows with every change of any job in its store.
+    /// The sequence number of the job's latest change. The sequence is shared by all jobs in the store.
     pub change: u64,
 }
 
 impl Job {
-    /// The id by which its caller knows it.
+    /// Returns the id by which the caller knows the job.
     #[must_use]
     pub fn name(&self) -> JobId {
         self.known_as.unwrap_or(self.id)

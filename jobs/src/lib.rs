@@ -1,22 +1,22 @@
-//! Jobs: requests that are stored, run when there is room, and answered later.
+//! Jobs: requests that are stored, run when there is spare capacity, and whose responses are fetched later.
 //!
 //! ```text
 //! caller ─submit─► JobStore ─claim─► Runner ─run─► Work (the gateway's own routes)
 //!        ◄─get, changes─┘    ◄──end─────┘
 //! ```
 //!
-//! A [`JobStore`] keeps jobs and decides whose turn it is; [`SqliteStore`] is the one that needs no other program. The
-//! [`Runner`] takes them out while the cluster has nothing better to do. What a job does is not known here: it is a stored
-//! HTTP request, and its result is the answer to that request.
+//! A [`JobStore`] persists jobs and orders the queue; [`SqliteStore`] is the embedded implementation. The [`Runner`]
+//! claims jobs while the cluster has spare capacity. Jobs are opaque to this crate: a job is a stored HTTP request, and
+//! its result is the response.
 //!
-//! | promise | kept by |
+//! | Guarantee | Mechanism |
 //! |---|---|
-//! | what was accepted is on the disk | [`JobStore::submit`] returns after the flush |
-//! | a job runs at least once, and its result is stored once | each try has a number; [`JobStore::end`] takes only the latest |
-//! | a try that hangs does not hold its job for ever | its lease ends unless a thread renews it |
-//! | who wants to be told is told until it answers | what is to be told is stored with the change that it tells of |
-//! | where servers are set up for it, a job survives its machine | its copy is there before [`JobStore::submit`] returns |
-//! | nothing fails in silence | every try's reason is kept with the job until it is deleted |
+//! | An accepted job is durable | [`JobStore::submit`] returns after the flush |
+//! | A job runs at least once, and its result is stored once | [`JobStore::end`] accepts only the latest attempt |
+//! | A hung attempt does not block its job for ever | Its lease expires unless a thread renews it |
+//! | A notification is retried until acknowledged | It is stored in the same transaction as the change it reports |
+//! | With replication, a job survives the loss of its machine | It is replicated before [`JobStore::submit`] returns |
+//! | No failure is silent | Every attempt's error is kept with the job until it is deleted |
 
 #![cfg_attr(
     not(feature = "replication"),

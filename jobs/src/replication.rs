@@ -1,12 +1,13 @@
-//! Copies of jobs on servers of the plant: what a burnt machine had taken, others finish.
+//! Job replication, which lets other members finish the jobs of a lost machine.
 //!
 //! ```text
-//! SqliteStore ─hand_in─► Copies ─► ReplicaStore: a table that several servers keep, changed by compare-and-set (NATS)
-//! Replicator ─what was lost, taken over, or has ended─► Copies        rules: whose job is whose (pure)
+//! SqliteStore ─replicate─► Copies ─► ReplicaStore: a replicated key-value store with compare-and-set (NATS)
+//! Replicator ─lost replicas, takeovers, outcomes─► Copies        rules: which member holds a job (pure)
 //! ```
 //!
-//! The engine runs nothing. Each job stays a row of the member that took it, and that member runs it. While it is off, its
-//! jobs are taken over: whoever changes the holder in the engine has the job. The first end that the engine has counts.
+//! The replica store (the *engine* in the settings) runs nothing. A job stays in the database of the member that
+//! accepted it, and that member runs it. If the member is down, the first other member to replace the job's *holder* in
+//! the replica store takes the job over. The first *end record*, which holds a job's outcome, wins.
 
 mod address;
 mod copies;
@@ -32,39 +33,40 @@ const NO_REPLICATION: &str =
 /// Checks that this build can replicate jobs.
 ///
 /// # Errors
-/// It was built without the feature; the text says so.
+/// The build lacks the `replication` feature.
 pub fn check_replication() -> Result<(), String> {
     if cfg!(feature = "replication") { Ok(()) } else { Err(NO_REPLICATION.to_owned()) }
 }
 
-/// What a call of an engine gives.
+/// The future returned by [`ReplicaStore`] operations.
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, ReplicationError>>;
 
-/// Why an engine did not do as it was told.
+/// A failed [`ReplicaStore`] operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReplicationError {
-    /// Somebody else has changed the record.
+    /// The record was modified concurrently.
     #[error("it was modified concurrently")]
     Conflict,
-    /// Too few servers answer, or none that will do. Whether it was done is not known.
+    /// Too few usable servers respond. The operation may or may not have taken effect.
     #[error("{0}")]
-    Off(String),
+    Unavailable(String),
 }
 
-/// A value and the number of its latest change.
+/// A value and its revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) value: Bytes,
     pub(crate) revision: u64,
 }
 
-/// A table that several servers keep. Keys are words with dots between them; a call ends within a bounded time.
+/// A replicated key-value store. Keys are dot-separated tokens. Every operation finishes in bounded time.
 pub(crate) trait ReplicaStore: Send + Sync + 'static {
-    /// A record as the majority of the servers has it.
+    /// Reads a record, as committed by a majority of the servers.
     fn read(&self, key: String) -> Reply<'_, Option<Record>>;
 
-    /// Writes a record, on the disks of a majority before the call returns. With `expected`, only if that is the number of
-    /// its latest change; 0: only if there is none. It is deleted after `keep_for`. Gives the number of this change.
+    /// Writes a record to the disks of a majority, and returns its new revision. It expires after `keep_for`.
+    ///
+    /// With `expected`, the write only succeeds if that is the current revision, where 0 means that no record exists.
     fn write(
         &self,
         key: String,
@@ -73,55 +75,55 @@ pub(crate) trait ReplicaStore: Send + Sync + 'static {
         keep_for: Option<Duration>,
     ) -> Reply<'_, u64>;
 
-    /// Deletes all records whose keys begin with these words.
-    fn remove(&self, words: String) -> Reply<'_, ()>;
+    /// Deletes all records whose keys start with the tokens in `prefix`.
+    fn remove(&self, prefix: String) -> Reply<'_, ()>;
 
-    /// The keys of all records that match; `*` stands for any word.
+    /// Lists the keys that match `filter`, in which `*` matches any one token.
     fn keys(&self, filter: String) -> Reply<'_, Vec<String>>;
 
-    /// Whether there is hope that it answers. After a while without a response, nothing is tried.
-    fn hope(&self) -> Result<(), ReplicationError>;
+    /// Fails fast if the servers have been unresponsive for a while.
+    fn check_available(&self) -> Result<(), ReplicationError>;
 
-    /// When the table was made, in a unit of its own: with another time, it is another one, which knows nothing of before.
-    fn made_at(&self) -> Option<i128>;
+    /// Returns the store's creation time as an opaque value. If it changes, the store was recreated and lost its
+    /// records.
+    fn epoch(&self) -> Option<i128>;
 
-    /// How it stands.
     fn status(&self) -> ReplicationStatus;
 }
 
-/// How it stands with the servers that keep copies of jobs.
+/// The status of the job replication servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStatus {
-    /// Their addresses in the settings, or the names of the members that run them.
+    /// The servers' configured addresses, or the names of the members that run them.
     pub servers: Vec<String>,
-    /// Whether members run them.
+    /// Whether cluster members run the servers.
     pub is_managed: bool,
-    /// How many of them keep each job; 0 before the first connection.
+    /// The replication factor; 0 before the first connection.
     pub copies: u8,
-    /// Whether jobs are copied now.
+    /// Whether jobs are currently being replicated.
     pub is_up: bool,
-    /// Those of them that keep the jobs, as the one that leads sees them; none before the first connection.
+    /// The servers that hold replicas, as reported by the leader; empty before the first connection.
     pub replicas: Vec<Replica>,
-    /// What is wrong, and what to do.
+    /// The current problem and its remedy.
     pub problem: Option<String>,
 }
 
-/// A server that keeps jobs.
+/// A server that holds job replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// Its name, or that of the member that runs it.
+    /// The server's name, or that of the member that runs it.
     pub name: String,
-    /// How far it has them.
+    /// Whether the server is up to date.
     pub state: ReplicaState,
 }
 
-/// How far a server has what the others have.
+/// The synchronisation state of a replication server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// All of it.
+    /// The server is up to date.
     Current,
-    /// It is being filled.
+    /// The server is catching up.
     Behind,
-    /// It does not answer.
+    /// The server does not respond.
     Off,
 }

@@ -1,4 +1,4 @@
-//! Takes jobs out while there is room, and runs them.
+//! Claims and runs jobs while there is spare capacity.
 
 mod turns;
 
@@ -26,36 +26,35 @@ use crate::{
     retry,
 };
 
-/// How long a try is taken to be alive without a sign of it.
+/// How long an attempt's lease lasts without renewal.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// How often the sign is given.
-const RENEW: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often it is looked for room while jobs wait: nobody tells when a session is free.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often capacity is polled while jobs wait, since there is no notification when a session becomes free.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When a store is asked again that fails, for example because its disk is full.
-const STORE_AGAIN: Duration = Duration::from_secs(2);
+/// The retry delay after a store error, such as a full disk.
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// How often a result is given to a store that fails for another reason than a full disk.
-const RECORDS_MAX: u32 = 5;
+/// The maximum number of attempts to store a result. Failures due to a full disk do not count.
+const STORE_ATTEMPTS_MAX: u32 = 5;
 
-/// Longest time without looking what is due.
-const TIDY: Duration = Duration::from_secs(60);
+/// The longest interval between checks for due work.
+const TIDY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Most jobs that are started before the runner looks at those that ended or are due.
+/// The maximum number of jobs started before the runner handles those that ended or are due.
 const STARTS_MAX: usize = 64;
 
-/// What runs jobs.
+/// Executes jobs for the [`Runner`].
 pub trait Work: Send + Sync + 'static {
-    /// How many jobs of a model may start now. Whoever calls live goes first: the last free session is theirs.
+    /// Returns how many jobs of a model may start now. The last free session is reserved for live requests.
     fn room(&self, model: &str) -> usize;
 
     /// The nodes that serve a model, one bit each. Models with a bit in common compete for sessions.
     fn nodes(&self, model: &str) -> u64;
 
-    /// Does what the job asks for. Dropped, it stops.
+    /// Executes the job's request. Dropping the future cancels it.
     fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome>;
 }
 
@@ -65,7 +64,7 @@ pub struct Runner {
     work: Arc<dyn Work>,
     leases: Leases,
     tasks: JoinSet<Ticket>,
-    /// Each with its model.
+    /// The task and model of each running attempt.
     running: BTreeMap<Ticket, (AbortHandle, String)>,
     turns: Turns,
     clock: Clock,
@@ -104,29 +103,29 @@ impl Runner {
                 Ok(_) => {}
                 Err(error) => {
                     warn!(%error, "scheduled jobs are delayed: the job store is failing");
-                    tidy_at = now + u64::try_from(STORE_AGAIN.as_millis()).expect("seconds");
+                    tidy_at = now + u64::try_from(STORE_RETRY_DELAY.as_millis()).expect("seconds");
                 }
             }
             let due = Duration::from_millis(tidy_at.saturating_sub(now));
-            let look = match self.start().await {
-                Ok(true) => LOOK.min(due),
+            let delay = match self.start().await {
+                Ok(true) => POLL_INTERVAL.min(due),
                 Ok(false) => due,
                 Err(error) => {
                     warn!(%error, "jobs are delayed: the job store is failing");
-                    STORE_AGAIN
+                    STORE_RETRY_DELAY
                 }
             };
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
                 Some(ended) = self.tasks.join_next() => self.ended(ended.ok()),
                 changed = changes.recv() => {
-                    // What came together is looked at together: the store is asked once for all of it.
+                    // Handle a burst of changes together, so that the store is queried only once.
                     let mut next = Some(changed);
                     while let Some(changed) = next {
                         match changed {
                             Ok(job) => {
                                 self.changed(&job);
-                                // Its schedule or its end may be the next thing to do.
+                                // The job's start time, deadline or expiry may be the next one due.
                                 let scheduled_at = job.scheduled_at.filter(|_| job.status == Status::Delayed);
                                 let cancel_at = job.cancel_at.filter(|_| !job.status.is_final());
                                 let due = [scheduled_at, cancel_at, job.expires_at];
@@ -138,7 +137,7 @@ impl Runner {
                         next = changes.recv().now_or_never();
                     }
                 }
-                () = tokio::time::sleep(look) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
         while let Some(ended) = self.tasks.join_next().await {
@@ -147,11 +146,11 @@ impl Runner {
     }
 
     async fn tidy(&self, now: UnixMs) -> UnixMs {
-        // After the machine slept, or where the store stood still, jobs that run would seem to be lost.
-        if self.leases.are_over(now) {
+        // Renew first: after a suspend or a stalled store, running jobs would otherwise appear lost.
+        if self.leases.may_have_expired(now) {
             renew(&*self.store, &self.leases.held, now).await;
         }
-        let latest = now + u64::try_from(TIDY.as_millis()).expect("a minute");
+        let latest = now + u64::try_from(TIDY_INTERVAL_MAX.as_millis()).expect("a minute");
         match self.store.tidy(now).await {
             Ok(next) => next.map_or(latest, |next| next.clamp(now + 1, latest)),
             Err(error) => {
@@ -161,11 +160,11 @@ impl Runner {
         }
     }
 
-    /// Starts what there is room for. Gives whether others wait for room.
+    /// Starts as many jobs as capacity allows. Returns whether more may be waiting.
     async fn start(&mut self) -> Result<bool, StoreError> {
         let mut waiting = self.store.models().await?;
         for started in 0..STARTS_MAX {
-            // A job that arrived during the last start may go first. Without room, the store is not asked.
+            // A job that arrived during the last start may go first. Skip the query if there is no capacity.
             if started > 0 {
                 if waiting.iter().all(|(model, _)| self.work.room(model) == 0) {
                     break;
@@ -194,7 +193,7 @@ impl Runner {
         let tries = job.tries;
         let task = self.tasks.spawn(async move {
             let outcome = running.await;
-            let ended = retry::judge(outcome, tries, rand::random(), now());
+            let ended = retry::decide(outcome, tries, rand::random(), now());
             record(&*store, ticket, ended).await;
             drop(lease);
             ticket
@@ -206,13 +205,13 @@ impl Runner {
     fn ended(&mut self, ticket: Option<Ticket>) {
         match ticket {
             Some(ticket) => drop(self.running.remove(&ticket)),
-            // It was stopped.
+            // The task was aborted.
             None => self.running.retain(|_, (task, _)| !task.is_finished()),
         }
     }
 
     fn changed(&mut self, job: &Job) {
-        // Another try of it may run already: a person had it run again.
+        // Match the attempt too: after a manual retry, a newer one may already be running.
         if job.status == Status::Canceled
             && let Some((task, _)) = self.running.remove(&Ticket { id: job.id, attempt: job.attempt })
         {
@@ -220,11 +219,11 @@ impl Runner {
         }
     }
 
-    /// Stops what was cancelled, for when nobody knows which changes were missed.
+    /// Aborts all cancelled jobs, after change notifications were missed.
     async fn stop_cancelled(&mut self) {
         let running: Vec<JobId> = self.running.keys().map(|ticket| ticket.id).collect();
         for id in running {
-            // What cannot be asked for runs to its end, which nobody takes.
+            // If the lookup fails, a cancelled job runs to completion and its result is discarded.
             if let Ok(Some(job)) = self.store.get(id).await {
                 self.changed(&job);
             }
@@ -232,48 +231,48 @@ impl Runner {
     }
 }
 
-/// Stores what became of a try. What was computed is not thrown away because a disk is full: it has room again one day.
+/// Stores an attempt's outcome. A full disk is retried indefinitely rather than discard a computed result.
 async fn record(store: &dyn JobStore, ticket: Ticket, ended: Ended) {
     let id = ticket.id;
-    let mut broken = 0;
-    while broken < RECORDS_MAX {
+    let mut failures = 0;
+    while failures < STORE_ATTEMPTS_MAX {
         match store.end(ticket, ended.clone(), now()).await {
             Ok(_) => return,
-            // Cancelled, or taken over by another try: the store has said so to whoever watches.
+            // The attempt was cancelled or superseded, and the store has already notified its watchers.
             Err(StoreError::Stale { .. }) => return debug!(job = %id, "late result discarded"),
             Err(error) => {
                 warn!(job = %id, %error, "cannot store a job's result yet: the job store is failing");
-                broken += u32::from(!matches!(error, StoreError::Full(_)));
+                failures += u32::from(!matches!(error, StoreError::Full(_)));
             }
         }
-        tokio::time::sleep(STORE_AGAIN).await;
+        tokio::time::sleep(STORE_RETRY_DELAY).await;
     }
     warn!(job = %id, "the result of a job is not stored: it will run again");
 }
 
-/// Renews the leases of what runs, from a thread that does nothing else: a busy runtime loses none.
+/// Renews the leases of running attempts on a dedicated thread, so that a busy runtime cannot let them expire.
 struct Leases {
-    held: Arc<Held>,
-    /// Dropped, it ends the thread.
-    ends: Option<mpsc::Sender<()>>,
+    held: Arc<LeaseSet>,
+    /// Dropping this stops the thread.
+    shutdown: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// The lease of one try: it ends when this is dropped.
+/// Keeps an attempt's lease renewed until dropped.
 struct Lease {
     ticket: Ticket,
-    held: Arc<Held>,
+    held: Arc<LeaseSet>,
 }
 
-/// The tries that run.
-struct Held {
+/// The leases of the running attempts.
+struct LeaseSet {
     tickets: Mutex<BTreeSet<Ticket>>,
-    /// When the first of their leases may be over.
+    /// The earliest time at which a lease can expire.
     until: AtomicU64,
 }
 
-/// Renews the leases of all tries that run.
-async fn renew(store: &dyn JobStore, held: &Held, now: UnixMs) {
+/// Renews the leases of all running attempts.
+async fn renew(store: &dyn JobStore, held: &LeaseSet, now: UnixMs) {
     let until = lease_from(now);
     let tickets: Vec<Ticket> = locked(&held.tickets).iter().copied().collect();
     for ticket in tickets {
@@ -291,17 +290,17 @@ fn lease_from(now: UnixMs) -> UnixMs {
 impl Leases {
     fn start(store: Arc<dyn JobStore>) -> std::io::Result<Self> {
         let until = AtomicU64::new(lease_from(now()));
-        let held = Arc::new(Held { tickets: Mutex::default(), until });
+        let held = Arc::new(LeaseSet { tickets: Mutex::default(), until });
         let renewed = Arc::clone(&held);
-        let (ends, ended) = mpsc::channel::<()>();
+        let (shutdown, ended) = mpsc::channel::<()>();
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let run = move || {
-            while ended.recv_timeout(RENEW) == Err(mpsc::RecvTimeoutError::Timeout) {
+            while ended.recv_timeout(RENEW_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
                 runtime.block_on(renew(&*store, &renewed, now()));
             }
         };
         let thread = std::thread::Builder::new().name("lineside-leases".to_owned()).spawn(run)?;
-        Ok(Self { held, ends: Some(ends), thread: Some(thread) })
+        Ok(Self { held, shutdown: Some(shutdown), thread: Some(thread) })
     }
 
     fn hold(&self, ticket: Ticket) -> Lease {
@@ -309,14 +308,14 @@ impl Leases {
         Lease { ticket, held: Arc::clone(&self.held) }
     }
 
-    fn are_over(&self, now: UnixMs) -> bool {
+    fn may_have_expired(&self, now: UnixMs) -> bool {
         self.held.until.load(Relaxed) <= now
     }
 }
 
 impl Drop for Leases {
     fn drop(&mut self) {
-        self.ends = None;
+        self.shutdown = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -1,13 +1,13 @@
-//! A `nats-server` that a member runs itself: on loopback ports, behind a secret, for as long as the member lives.
+//! Supervises a member's own `nats-server`, which listens on loopback, requires a secret, and exits with the member.
 //!
 //! ```text
 //! find_server_program ─► run_server ─► settings file ─► process ─► ports it serves on ─► watch
 //!                            ▲                             │
-//!                            └──── a growing pause ◄─ ends ┘
+//!                            └─────────── backoff ◄─ exits ┘
 //! ```
 //!
-//! The directory of a server has its settings with the secret, its log, and what it stores. Nothing of it is kept in
-//! this process: the log is written by the server, and read only to say why it ended.
+//! The server's directory holds its configuration (including the secret), its log and its data. This process buffers
+//! none of it: the server writes its own log, which is only read to explain a failure.
 
 mod process;
 mod program;
@@ -25,78 +25,78 @@ use process::{EndReason, ServerProcess};
 
 pub use program::{SERVER_VARIABLE, ServerProgramError, find_server_program};
 
-/// The pause before a server that ended is started again: the first one, and the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The initial and the maximum backoff before a restart.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// A server that ran for so long was well: the next pause is the first again.
-const WELL_AFTER: Duration = Duration::from_secs(120);
+/// The backoff is reset once a server has run this long.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(120);
 
-/// One server of several that keep copies for each other.
+/// The configuration of one replication server.
 #[derive(Clone)]
 pub struct ServerConfig {
-    /// The program, as [`find_server_program`] gives it.
+    /// The executable, as returned by [`find_server_program`].
     pub program: PathBuf,
-    /// Where it keeps everything. It is made if it is not there.
+    /// The server's data directory, which is created if missing.
     pub directory: PathBuf,
-    /// Which one it is, from 1: the others know it by this number.
+    /// The number that identifies the server to the others, from 1.
     pub number: usize,
-    /// Loopback ports that lead to the others. Without any, it is alone.
+    /// The loopback ports that are forwarded to the other servers; empty for a standalone server.
     pub routes: Vec<u16>,
-    /// What clients and the other servers must know.
+    /// The password for clients and the other servers.
     pub secret: String,
 }
 
-/// Ports on loopback.
+/// The loopback ports on which a server listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerPorts {
-    /// For clients.
+    /// The port for clients.
     pub clients: u16,
-    /// For the other servers; 0 when it is alone, as it then expects none.
+    /// The port for the other servers; 0 for a standalone server.
     pub routes: u16,
 }
 
-/// Runs a server, and starts it again when it ends. `state` says on which ports it serves, other ones after each start, or
-/// why it does not.
+/// Runs a server, and restarts it when it exits. `state` receives its ports, which change at every start, or the reason
+/// why it is down.
 ///
-/// It ends when nobody watches `state` any more, and returns when the server has ended, too. When it is dropped, the
-/// server is told to end, and killed if it does not; one that is started in the same directory waits for that.
+/// Once `state` has no receivers, the future stops the server and completes. If the future is dropped, the server gets
+/// SIGTERM, and is killed if it does not exit. A new server in the same directory waits for that.
 ///
-/// Poll it on a thread that lives as long as the process: the system kills the server when the thread that started it
-/// ends, so that it never outlives its member.
+/// Poll the future on a thread that lives as long as the process: the kernel kills the server when the thread that
+/// spawned it exits, so that it never outlives its member.
 pub fn run_server(
     config: ServerConfig,
     state: watch::Sender<Result<ServerPorts, String>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut pause = PAUSE.0;
+        let mut backoff = BACKOFF.0;
         loop {
             let started = Instant::now();
             let reason = match ServerProcess::start(&config).await {
                 Ok(mut server) => {
                     let reason = tokio::select! {
                         reason = serve(&mut server, &state) => reason,
-                        () = state.closed() => return server.end().await,
+                        () = state.closed() => return server.stop().await,
                     };
-                    server.end().await;
+                    server.stop().await;
                     reason
                 }
                 Err(reason) => reason,
             };
             tracing::warn!(%reason, "the job replication server is not running");
             drop(state.send_replace(Err(reason.to_string())));
-            if WELL_AFTER <= started.elapsed() {
-                pause = PAUSE.0;
+            if BACKOFF_RESET_AFTER <= started.elapsed() {
+                backoff = BACKOFF.0;
             }
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff) => {}
                 () = state.closed() => return,
             }
-            pause = (pause * 2).min(PAUSE.1);
+            backoff = (backoff * 2).min(BACKOFF.1);
         }
     })
 }
 
-/// Tells the ports as soon as there are any, and waits for the end.
+/// Publishes the server's ports once they are known, and waits for it to exit.
 async fn serve(server: &mut ServerProcess, state: &watch::Sender<Result<ServerPorts, String>>) -> EndReason {
     match server.ports().await {
         Ok(ports) => {
@@ -105,5 +105,5 @@ async fn serve(server: &mut ServerProcess, state: &watch::Sender<Result<ServerPo
         }
         Err(reason) => return reason,
     }
-    server.ended().await
+    server.wait().await
 }

@@ -1,14 +1,13 @@
-//! Jobs in one SQLite file: the store that needs no other program.
+//! The embedded job store, in one SQLite file.
 //!
 //! ```text
 //! jobs/jobs.db          rows, and bodies of up to 64 KiB
 //! jobs/payloads/…       longer ones, a file each
 //! ```
 //!
-//! One thread writes. What several callers want at once goes to the disk with one flush, and each is told after it
-//! ([`worker`]). Another one reads, so that whoever asks waits for no flush, and a long list holds up no job. A body's
-//! file is written before the row that names it: what is in no row belongs to nobody, and is deleted at once, or at the
-//! next start.
+//! One thread writes, with group commit: concurrent operations share one flush, and complete after it ([`worker`]). A
+//! second thread reads, so that reads never wait for a flush and a long listing delays no job. A body's file is written
+//! before the row that references it. An unreferenced file is deleted at once, or at the next start.
 
 mod copied;
 mod payload;
@@ -33,33 +32,33 @@ use crate::{
     NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs,
     id::RANDOM_BITS, replication::Copies,
 };
-use payload::{Body, Payloads, Written};
+use payload::{Body, FileGuard, Payloads};
 use table::Table;
 pub use table::changes_since;
 pub(crate) use table::{Copied, CopyState, Payload};
-use worker::{Keep, Worker};
+use worker::{Durability, Worker};
 
-/// Changes that a reader may be behind before it misses some.
+/// How many changes a subscriber may lag behind before it misses some.
 const CHANGES_KEPT: usize = 1024;
 
-/// Jobs that are cancelled in one step, so that others are served between two.
+/// The number of jobs cancelled per operation, so that other operations can interleave.
 const STEP: usize = 500;
 
-/// When a job is tried again whose request could not be read, in milliseconds.
+/// The retry delay for a job whose request could not be read, in milliseconds.
 const UNREADABLE_RETRY_MS: u64 = 5_000;
 
-/// How much a store takes, and for how long.
+/// The capacity and retention limits of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Jobs, whatever their state.
+    /// The maximum number of jobs, in any state.
     pub jobs_max: u64,
-    /// Bytes of what they send and get.
+    /// The maximum total size of requests, responses and documents, in bytes.
     pub bytes_max: u64,
-    /// The part of the disk that stays free, in percent.
+    /// The share of the disk to keep free, in percent.
     pub free_percent: u64,
     /// How long results are kept.
     pub results_for: Duration,
-    /// How long jobs are kept that failed.
+    /// How long failed jobs are kept.
     pub failures_for: Duration,
 }
 
@@ -76,30 +75,30 @@ impl Default for Limits {
     }
 }
 
-/// See the module.
+/// A [`JobStore`] in one SQLite database, with large bodies in separate files.
 #[derive(Debug)]
 pub struct SqliteStore {
     member: NodeId,
-    /// Ends before the other one, which tidies up its files when it is the last.
+    /// Dropped before the writer, which only cleans up the write-ahead log if it is the last connection.
     reader: Worker,
     table: Worker,
     payloads: Payloads,
     changes: broadcast::Sender<Arc<Job>>,
-    /// The last one that was given to a job.
+    /// The most recently assigned job number.
     number: AtomicU64,
-    /// Where jobs are copied to, if the settings name servers.
+    /// The replica store, if replication is enabled.
     copies: Arc<OnceLock<Arc<Copies>>>,
-    /// When anything happened here before this process.
+    /// The time of the last activity before this process.
     seen_at: UnixMs,
     opened_at: UnixMs,
-    begun_at: UnixMs,
+    file_created_at: UnixMs,
     was_copied: bool,
     results_for: Duration,
 }
 
 impl SqliteStore {
-    /// Opens the store in a directory of its own, which is made if it is not there. Jobs that ran when the last process of
-    /// this member ended are run again. A file that is damaged is set aside, and a new one begun.
+    /// Opens the store in its own directory, which is created if missing. Jobs that were running when the previous
+    /// process exited are retried. A damaged database is set aside and replaced.
     ///
     /// # Errors
     /// The directory or the file cannot be read or written.
@@ -108,11 +107,11 @@ impl SqliteStore {
         let payloads = Payloads::open(&directory.join("payloads"))?;
         let file = directory.join("jobs.db");
         let mut table = Table::open(&file, member, limits, now, changes.clone())?;
-        let (seen_at, begun_at) = (table.seen_at().unwrap_or(now), table.begun_at()?);
+        let (seen_at, file_created_at) = (table.seen_at().unwrap_or(now), table.file_created_at()?);
         let was_copied = table.is_copied()?;
         table.recover(now)?;
         payloads.retain(&table.files()?);
-        let reader = Worker::start_to_read(table.reader(&file)?)?;
+        let reader = Worker::start_reader(table.reader(&file)?)?;
         Ok(Self {
             member,
             table: Worker::start(table)?,
@@ -123,18 +122,18 @@ impl SqliteStore {
             copies: Arc::default(),
             seen_at,
             opened_at: now,
-            begun_at,
+            file_created_at,
             was_copied,
             results_for: limits.results_for,
         })
     }
 
-    /// A new job's number. It grows with the time, so that new rows stand together in the index of numbers: spread over
-    /// all of it, each would cost a page of the log.
+    /// Allocates a job number. Numbers increase with time, so that new rows are adjacent in the index. Random numbers
+    /// would cost one page of the write-ahead log each.
     fn number(&self, now: UnixMs) -> u64 {
         let fresh = now << RANDOM_BITS | u64::from(rand::random::<u32>() >> (u32::BITS - RANDOM_BITS));
-        let behind = |last: u64| Some(fresh.max(last.wrapping_add(1)));
-        let last = self.number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, behind);
+        let advance = |last: u64| Some(fresh.max(last.wrapping_add(1)));
+        let last = self.number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance);
         fresh.max(last.unwrap_or_default().wrapping_add(1))
     }
 
@@ -148,18 +147,18 @@ impl SqliteStore {
         let body = self.store(format!("{:016x}.request", id.number), job.request.body.clone()).await?;
         let copies = Arc::clone(&self.copies);
         let submit = move |table: &mut Table| {
-            // Copying may have begun since it was handed in, and older jobs are looked for once.
+            // Replication may have started during this submission, and the backfill runs only once.
             let is_late = copied.is_none() && job.part_of.is_none() && copies.get().is_some();
             let copied = copied.or(is_late.then_some(Copied::LATER));
             table.submit(id, &job, copied.as_ref(), body, now)
         };
-        self.table.ask(Keep::OverPowerCut, submit).await
+        self.table.call(Durability::PowerLoss, submit).await
     }
 
     /// Writes a body that is too long for a row to a file of its own.
-    async fn store(&self, name: String, body: bytes::Bytes) -> Result<(Body, Written), StoreError> {
+    async fn store(&self, name: String, body: bytes::Bytes) -> Result<(Body, FileGuard), StoreError> {
         if body.len() <= payload::IN_ROW_MAX {
-            return Ok((Body::Row(body), Written::nothing()));
+            return Ok((Body::Row(body), FileGuard::none()));
         }
         self.payloads.write(name, body).await
     }
@@ -184,16 +183,17 @@ impl JobStore for SqliteStore {
     }
 
     fn check_room(&self, bytes: u64) -> Later<'_, ()> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.check_room(bytes)))
+        Box::pin(self.table.call(Durability::Crash, move |table| table.check_room(bytes)))
     }
 
     fn get(&self, id: JobId) -> Later<'_, Option<Job>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.get(id)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.get(id)))
     }
 
     fn request(&self, id: JobId) -> Later<'_, Option<Request>> {
         Box::pin(async move {
-            let Some((head, body)) = self.reader.ask(Keep::OverCrash, move |table| table.request(id)).await?
+            let Some((head, body)) =
+                self.reader.call(Durability::Crash, move |table| table.request(id)).await?
             else {
                 return Ok(None);
             };
@@ -203,7 +203,8 @@ impl JobStore for SqliteStore {
 
     fn answer(&self, id: JobId) -> Later<'_, Option<Answer>> {
         Box::pin(async move {
-            let Some((head, body)) = self.reader.ask(Keep::OverCrash, move |table| table.answer(id)).await?
+            let Some((head, body)) =
+                self.reader.call(Durability::Crash, move |table| table.answer(id)).await?
             else {
                 return Ok(None);
             };
@@ -212,26 +213,29 @@ impl JobStore for SqliteStore {
     }
 
     fn list(&self, page: Page) -> Later<'_, Vec<Job>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.list(&page)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.list(&page)))
     }
 
     fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.find(&owner, &key)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.find(&owner, &key)))
     }
 
     fn models(&self) -> Later<'_, Vec<(String, u8)>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, |table| table.models()))
+        Box::pin(self.reader.call(Durability::Crash, |table| table.models()))
     }
 
     fn claim(&self, model: String, now: UnixMs, lease_until: UnixMs) -> Later<'_, Option<Claim>> {
         Box::pin(async move {
-            let claimed =
-                self.table.ask(Keep::OverCrash, move |table| table.claim(&model, now, lease_until)).await?;
+            let claimed = self
+                .table
+                .call(Durability::Crash, move |table| table.claim(&model, now, lease_until))
+                .await?;
             let Some((job, head, body)) = claimed else { return Ok(None) };
             let ticket = Ticket { id: job.id, attempt: job.attempt };
             match self.load(body).await {
                 Ok(body) => Ok(Some(Claim { ticket, job, request: head.with(body) })),
-                // What the system cannot do now it may do later. A file that is gone would hold up those behind it for ever.
+                // A read error may be transient. Attempts are limited, or a missing file would block the queue for
+                // ever.
                 Err(error) => {
                     let reason = format!("its request cannot be read: {error}");
                     let ended = if job.tries < ATTEMPTS_MAX {
@@ -247,7 +251,7 @@ impl JobStore for SqliteStore {
     }
 
     fn renew(&self, ticket: Ticket, lease_until: UnixMs) -> Later<'_, bool> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.renew(ticket, lease_until)))
+        Box::pin(self.table.call(Durability::Crash, move |table| table.renew(ticket, lease_until)))
     }
 
     fn end(&self, ticket: Ticket, ended: Ended, now: UnixMs) -> Later<'_, Job> {
@@ -259,18 +263,18 @@ impl JobStore for SqliteStore {
                 }
                 Ended::Failed { answer: None, .. } | Ended::Again { .. } | Ended::NotRun { .. } => None,
             };
-            self.table.ask(Keep::OverCrash, move |table| table.end(ticket, &ended, body, now)).await
+            self.table.call(Durability::Crash, move |table| table.end(ticket, &ended, body, now)).await
         })
     }
 
     fn cancel(&self, id: JobId, now: UnixMs) -> Later<'_, Option<Job>> {
-        Box::pin(self.table.ask(Keep::OverPowerCut, move |table| table.cancel(id, now)))
+        Box::pin(self.table.call(Durability::PowerLoss, move |table| table.cancel(id, now)))
     }
 
     fn retry(&self, id: JobId, now: UnixMs) -> Later<'_, Option<Job>> {
         Box::pin(async move {
             let Some((job, files)) =
-                self.table.ask(Keep::OverPowerCut, move |table| table.retry(id, now)).await?
+                self.table.call(Durability::PowerLoss, move |table| table.retry(id, now)).await?
             else {
                 return Ok(None);
             };
@@ -281,13 +285,13 @@ impl JobStore for SqliteStore {
 
     fn cancel_all(&self, owner: Owner, now: UnixMs) -> Later<'_, u64> {
         Box::pin(async move {
-            let open = self.reader.ask(Keep::OverCrash, move |table| table.open_jobs(owner)).await?;
+            let open = self.reader.call(Durability::Crash, move |table| table.open_jobs(owner)).await?;
             for step in open.chunks(STEP) {
                 let step = step.to_vec();
                 let cancel = move |table: &mut Table| {
                     step.into_iter().try_for_each(|id| table.cancel(id, now).map(drop))
                 };
-                self.table.ask(Keep::OverPowerCut, cancel).await?;
+                self.table.call(Durability::PowerLoss, cancel).await?;
             }
             Ok(open.len() as u64)
         })
@@ -297,17 +301,17 @@ impl JobStore for SqliteStore {
         Box::pin(async move {
             let id = JobId { member: self.member, number: document.number.unwrap_or_else(rand::random) };
             let body = self.store(format!("{:016x}.document", id.number), document.body.clone()).await?;
-            self.table.ask(Keep::OverPowerCut, move |table| table.keep(id, &document, body, now)).await
+            self.table.call(Durability::PowerLoss, move |table| table.keep(id, &document, body, now)).await
         })
     }
 
     fn document(&self, id: JobId) -> Later<'_, Option<Document>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.document(id)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.document(id)))
     }
 
     fn document_body(&self, id: JobId) -> Later<'_, Option<bytes::Bytes>> {
         Box::pin(async move {
-            match self.reader.ask(Keep::OverCrash, move |table| table.document_body(id)).await? {
+            match self.reader.call(Durability::Crash, move |table| table.document_body(id)).await? {
                 Some(body) => self.load(body).await.map(Some),
                 None => Ok(None),
             }
@@ -315,27 +319,28 @@ impl JobStore for SqliteStore {
     }
 
     fn documents(&self, kind: Kind, page: Page) -> Later<'_, Vec<Document>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.documents(kind, &page)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.documents(kind, &page)))
     }
 
     fn remove_document(&self, id: JobId) -> Later<'_, ()> {
         Box::pin(async move {
-            let files = self.table.ask(Keep::OverPowerCut, move |table| table.remove_document(id)).await?;
+            let files =
+                self.table.call(Durability::PowerLoss, move |table| table.remove_document(id)).await?;
             self.payloads.discard(files).await;
             Ok(())
         })
     }
 
     fn counts(&self, batch: u64) -> Later<'_, Vec<(Status, u64)>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.counts(batch)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.counts(batch)))
     }
 
     fn batch_times(&self, batch: u64) -> Later<'_, BatchTimes> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.batch_times(batch)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.batch_times(batch)))
     }
 
     fn owners(&self) -> Later<'_, Vec<Owner>> {
-        Box::pin(self.reader.ask(Keep::OverCrash, |table| table.owners()))
+        Box::pin(self.reader.call(Durability::Crash, |table| table.owners()))
     }
 
     fn notices(
@@ -345,40 +350,40 @@ impl JobStore for SqliteStore {
         again_at: UnixMs,
         under_way: Vec<i64>,
     ) -> Later<'_, (Vec<Notice>, Option<UnixMs>)> {
-        let look = move |table: &mut Table| table.notices(broker.as_deref(), now, again_at, &under_way);
-        Box::pin(self.table.ask(Keep::OverCrash, look))
+        let query = move |table: &mut Table| table.notices(broker.as_deref(), now, again_at, &under_way);
+        Box::pin(self.table.call(Durability::Crash, query))
     }
 
     fn webhooks(&self, after: i64) -> Later<'_, (Vec<PendingWebhook>, i64)> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.webhooks(after)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.webhooks(after)))
     }
 
     fn begin_notice(&self, notice: i64) -> Later<'_, Option<Notice>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.begin_notice(notice)))
+        Box::pin(self.table.call(Durability::Crash, move |table| table.begin_notice(notice)))
     }
 
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.settle(notice, again_at)))
+        Box::pin(self.table.call(Durability::Crash, move |table| table.settle(notice, again_at)))
     }
 
     fn tidy(&self, now: UnixMs) -> Later<'_, Option<UnixMs>> {
         Box::pin(async move {
-            let (next, files) = self.table.ask(Keep::OverCrash, move |table| table.tidy(now)).await?;
+            let (next, files) = self.table.call(Durability::Crash, move |table| table.tidy(now)).await?;
             self.payloads.discard(files).await;
             Ok(next)
         })
     }
 
     fn shift(&self, step: i64, now: UnixMs) -> Later<'_, ()> {
-        Box::pin(self.table.ask(Keep::OverPowerCut, move |table| table.shift(step, now)))
+        Box::pin(self.table.call(Durability::PowerLoss, move |table| table.shift(step, now)))
     }
 
     fn keep_until(&self, at: UnixMs) -> Later<'_, ()> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.keep_until(at)))
+        Box::pin(self.table.call(Durability::Crash, move |table| table.keep_until(at)))
     }
 
     fn changed(&self, owner: Option<Owner>, behind: Option<u64>) -> Later<'_, (Vec<Job>, u64)> {
-        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.changed_behind(owner, behind)))
+        Box::pin(self.reader.call(Durability::Crash, move |table| table.changed_after(owner, behind)))
     }
 
     fn changes(&self) -> broadcast::Receiver<Arc<Job>> {

@@ -1,4 +1,4 @@
-//! What a store of jobs promises, whichever engine keeps them. `tests/store` holds every engine to it.
+//! The interface of a job store. `tests/store` is its conformance suite.
 
 use std::{fmt, sync::Arc};
 
@@ -10,80 +10,80 @@ use crate::{
     Answer, Document, Job, JobId, Kind, NewDocument, NewJob, Owner, Request, Status, unix_time::UnixMs,
 };
 
-/// One try of one job. A later try makes it void.
+/// Identifies one attempt of one job. A later attempt invalidates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     /// The job.
     pub id: JobId,
-    /// Counts its tries from 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
 }
 
-/// A job that was taken out to be run.
+/// A job that was claimed for execution.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// What its result is recorded with.
+    /// The ticket with which to record the result.
     pub ticket: Ticket,
-    /// The job, which runs now.
+    /// The job, in the running state.
     pub job: Job,
-    /// What it sends.
+    /// The request to execute.
     pub request: Request,
 }
 
-/// What became of a try.
+/// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// With this answer.
+    /// The job succeeded with this response.
     Succeeded(Answer),
-    /// It would fail again.
+    /// The job failed permanently.
     Failed {
-        /// For people.
+        /// A human-readable reason.
         reason: String,
-        /// The error, where it came to one.
+        /// The error response, if there was one.
         answer: Option<Answer>,
     },
-    /// Another try may do better.
+    /// The attempt failed, and the job will be retried.
     Again {
-        /// For people.
+        /// A human-readable reason.
         reason: String,
-        /// Not before.
+        /// The earliest time of the retry.
         at: UnixMs,
     },
-    /// Nothing was tried, and nothing is held against the job.
+    /// Nothing was executed, so the attempt does not count.
     NotRun {
-        /// When it is its turn again.
+        /// When the job is queued again.
         at: UnixMs,
     },
 }
 
-/// Where a job stands in a list that has the latest first. It means the same in every store, so that the lists of several
-/// can be made one.
+/// A job's position in a listing, newest first. Positions are comparable across stores, so that their listings can be
+/// merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// When it was handed in.
+    /// When the job was submitted.
     pub created_at: UnixMs,
-    /// Of jobs of one moment, the last part of the id decides, as SQLite compares it.
+    /// The number of the job's id, which breaks ties. It is signed to match SQLite's order.
     pub number: i64,
 }
 
 impl Position {
-    /// Before all others.
+    /// The position before the newest entry.
     pub const LATEST: Self = Self { created_at: UnixMs::MAX, number: i64::MAX };
 
-    /// That of a job.
+    /// Returns a job's position.
     #[must_use]
     pub fn of(job: &Job) -> Self {
         Self::new(job.created_at, job.name())
     }
 
-    /// That of what was handed in then, under this id.
+    /// Creates the position of a job or document from its creation time and id.
     #[must_use]
     pub const fn new(created_at: UnixMs, id: JobId) -> Self {
         Self { created_at, number: id.number.cast_signed() }
     }
 }
 
-/// As a list's address names it.
+/// Formats the position as the cursor in a listing's URL.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.created_at, self.number)
@@ -99,35 +99,36 @@ pub struct BatchTimes {
     pub last_ended_at: Option<UnixMs>,
 }
 
-/// Which jobs or documents a list has: the latest first.
+/// Selects a page of jobs or documents, newest first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Page {
-    /// Of this caller alone; `None`: of all.
+    /// Only entries of this owner; `None` selects all owners.
     pub owner: Option<Owner>,
-    /// Only what comes behind this.
+    /// Only entries after this position.
     pub behind: Option<Position>,
-    /// Only the parts of this batch.
+    /// Only the jobs of this batch.
     pub batch: Option<u64>,
-    /// Only what is in one of these states; none names all.
+    /// Only jobs in one of these states. An empty list selects all states.
     pub only: &'static [Status],
-    /// How many at most.
+    /// The maximum number of entries.
     pub count: u32,
 }
 
-/// Somebody is to be told of a job.
+/// A pending notification about a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Stays the same over all tries to tell it.
+    /// The notice's id, which is stable across delivery attempts.
     pub id: i64,
     /// The job, as it is now.
     pub job: Job,
-    /// Whether it is told that the job ended; else, that it runs.
+    /// Whether the notice reports the job's end, rather than its start.
     pub is_end: bool,
-    /// To this address.
+    /// The destination address.
     pub url: String,
-    /// Which try this is, from 1.
+    /// The number of this delivery attempt, from 1.
     pub attempt: u32,
-    /// When the job was last retried by hand, or 0. It tells the job's ends apart, whichever member ran it.
+    /// When the job was last retried manually, or 0. It distinguishes the job's successive outcomes, whichever member
+    /// ran it.
     pub retried_at: UnixMs,
 }
 
@@ -136,102 +137,103 @@ pub struct Notice {
 pub struct PendingWebhook {
     /// The id of the notice.
     pub id: i64,
-    /// The start of its URL.
+    /// A prefix of the webhook's URL.
     pub url: String,
-    /// When its next attempt is due.
+    /// When the next attempt is due.
     pub due_at: UnixMs,
 }
 
-/// Why a store did not do as it was told.
+/// A failed store operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Nothing was stored. Room comes back when jobs end and their results expire.
+    /// The store is full, and nothing was stored. Space is freed when jobs end and their results expire.
     #[error("the job store is full: {0}")]
     Full(String),
-    /// The key names a job with another request.
+    /// The idempotency key belongs to a job with a different request.
     #[error("this Idempotency-Key was used for another request, the one of job {0}")]
     KeyReused(JobId),
-    /// The lease of this try is over, and its result was not taken.
+    /// The attempt no longer holds the lease, so its result was discarded.
     #[error("attempt {} of job {} is over: {status}", .ticket.attempt, .ticket.id)]
     Stale {
-        /// The try.
+        /// The stale attempt.
         ticket: Ticket,
-        /// How it stands with the job now.
+        /// A description of the job's current state.
         status: &'static str,
     },
-    /// Nothing was stored: too few of the servers answer that are to have a copy.
+    /// Too few replication servers respond. Nothing was stored.
     #[error("{0}")]
     Unavailable(String),
-    /// The disk or the file does not do as it should. Nothing is known to have changed.
+    /// The disk or the database is failing. Nothing is known to have changed.
     #[error("the job store is failing: {0}")]
     Broken(String),
 }
 
-/// What a call of a store gives.
+/// The future returned by [`JobStore`] operations.
 pub type Later<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
-/// Keeps jobs and their results, and says whose turn it is.
+/// Persists jobs and their results, and decides which job runs next.
 ///
-/// What a caller asks for (`submit`, `cancel`, `retry`) is on the disk, in the engine's sense of it, before the call
-/// returns: no power cut undoes it. What becomes of tries survives the end of the process; a power cut may have a job run
-/// again. All times are the caller's.
+/// Client operations (`submit`, `cancel`, `retry`) are flushed before they return, and survive a power cut. The
+/// outcomes of attempts survive a process crash, but a power cut may make a job run again. The caller supplies all
+/// times.
 pub trait JobStore: Send + Sync + 'static {
-    /// Takes a job, or finds the one that its idempotency key names.
+    /// Stores a job, or returns the existing job with the same idempotency key.
     fn submit(&self, job: NewJob, now: UnixMs) -> Later<'_, Job>;
 
-    /// Checks, without storing anything, that a job with a body of so many bytes would find room now.
+    /// Checks, without storing anything, that there is capacity for a job with a body of `bytes` bytes.
     fn check_room(&self, bytes: u64) -> Later<'_, ()>;
 
-    /// A job, with its place in the queue while it waits.
+    /// Returns a job, with its queue position if it is waiting.
     fn get(&self, id: JobId) -> Later<'_, Option<Job>>;
 
-    /// What the job sends; gone with the job.
+    /// Returns a job's request, which is kept as long as the job.
     fn request(&self, id: JobId) -> Later<'_, Option<Request>>;
 
-    /// What came back, of a job that succeeded, or failed with an answer.
+    /// Returns the response of a job that succeeded, or that failed with an error response.
     fn answer(&self, id: JobId) -> Later<'_, Option<Answer>>;
 
-    /// Jobs of one key or of all.
+    /// Lists a page of jobs.
     fn list(&self, page: Page) -> Later<'_, Vec<Job>>;
 
-    /// The job that has this idempotency key of this owner.
+    /// Finds an owner's job by its idempotency key.
     fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>>;
 
     /// The models that have waiting jobs, each with the highest priority among them.
     fn models(&self) -> Later<'_, Vec<(String, u8)>>;
 
-    /// Takes out the next job of a model: by priority, then owners and their batches in turn, then by arrival. Its lease
+    /// Claims the next job of a model: by priority, then owners and their batches in turn, then by arrival. Its lease
     /// lasts until `lease_until`, unless it is renewed.
     fn claim(&self, model: String, now: UnixMs, lease_until: UnixMs) -> Later<'_, Option<Claim>>;
 
-    /// Keeps the lease of a try. `false`: the job is not this one's any more, and the work is in vain.
+    /// Renews an attempt's lease. Returns `false` if the attempt has lost the lease, so that its result would be
+    /// discarded.
     fn renew(&self, ticket: Ticket, lease_until: UnixMs) -> Later<'_, bool>;
 
-    /// Records what became of a try; of several that end, the latest alone counts.
+    /// Records an attempt's outcome. Only the job's latest attempt is accepted.
     fn end(&self, ticket: Ticket, ended: Ended, now: UnixMs) -> Later<'_, Job>;
 
-    /// Cancels a job that has not ended. One that has stays as it is.
+    /// Cancels a job. A job that has already ended is unchanged.
     fn cancel(&self, id: JobId, now: UnixMs) -> Later<'_, Option<Job>>;
 
-    /// Has a job that failed or was cancelled run again, with all its tries before it.
+    /// Requeues a failed or cancelled job, and resets its attempt count.
     fn retry(&self, id: JobId, now: UnixMs) -> Later<'_, Option<Job>>;
 
-    /// Cancels what somebody has waiting or running: the key was revoked. Gives how many.
+    /// Cancels all unfinished jobs of an owner whose key was revoked. Returns their number.
     fn cancel_all(&self, owner: Owner, now: UnixMs) -> Later<'_, u64>;
 
-    /// Keeps a file or a batch.
+    /// Stores a document: a file or a batch.
     fn keep(&self, document: NewDocument, now: UnixMs) -> Later<'_, Document>;
 
-    /// One of them.
+    /// Returns a document's metadata.
     fn document(&self, id: JobId) -> Later<'_, Option<Document>>;
 
-    /// Its content.
+    /// Returns a document's content.
     fn document_body(&self, id: JobId) -> Later<'_, Option<Bytes>>;
 
-    /// Those of somebody, or of all, the latest first.
+    /// Lists a page of documents, newest first.
     fn documents(&self, kind: Kind, page: Page) -> Later<'_, Vec<Document>>;
 
-    /// Deletes one of them, if it is there.
+    /// Deletes a document, if it exists.
     fn remove_document(&self, id: JobId) -> Later<'_, ()>;
 
     /// How many jobs of a batch are in each state.
@@ -240,11 +242,11 @@ pub trait JobStore: Send + Sync + 'static {
     /// When the jobs of a batch ended.
     fn batch_times(&self, batch: u64) -> Later<'_, BatchTimes>;
 
-    /// Who has jobs that have not ended.
+    /// Lists the owners that have unfinished jobs.
     fn owners(&self) -> Later<'_, Vec<Owner>>;
 
-    /// Takes out some of what is to be told now by this broker, or by HTTP, except what is `under_way`. What is not settled
-    /// until `again_at` is given again then. With it, when there will be more to tell, as far as it is known.
+    /// Claims some due notices for `broker` (`None` for HTTP), except those in `under_way`. Unless settled, they are
+    /// due again at `again_at`. Also returns when the next notice is due, if known.
     fn notices(
         &self,
         broker: Option<String>,
@@ -259,11 +261,11 @@ pub trait JobStore: Send + Sync + 'static {
     /// Counts an attempt to send a notice, and returns the notice unless it was deleted.
     fn begin_notice(&self, notice: i64) -> Later<'_, Option<Notice>>;
 
-    /// Records what became of telling it: done with, or to be tried again then.
+    /// Reschedules a notice for `again_at`, or deletes it if that is `None`.
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()>;
 
-    /// Does what is due: starts what was delayed, gives back what lost its lease, cancels what is too late, deletes what
-    /// has expired. Gives the time when there will be something to do, as far as it is known.
+    /// Queues delayed jobs that are due, requeues those with expired leases, cancels those past their deadline, and
+    /// deletes expired ones. Returns when this is next needed, if known.
     fn tidy(&self, now: UnixMs) -> Later<'_, Option<UnixMs>>;
 
     /// Moves the stored times after the clock was corrected by `step` milliseconds, so that durations stay as they were.
@@ -272,10 +274,12 @@ pub trait JobStore: Send + Sync + 'static {
     /// Postpones every earlier expiry to this time.
     fn keep_until(&self, at: UnixMs) -> Later<'_, ()>;
 
-    /// Some jobs of somebody, or of all, that changed behind this place ([`Job::change`]), the earliest first; and where to
-    /// go on. Without a place there are none, and it goes on from now.
+    /// Returns a page of the jobs that changed after the cursor `behind` ([`Job::change`]), oldest change first, and
+    /// the next cursor.
+    ///
+    /// `owner` optionally filters the jobs. Without a cursor, this returns no jobs and the current cursor.
     fn changed(&self, owner: Option<Owner>, behind: Option<u64>) -> Later<'_, (Vec<Job>, u64)>;
 
-    /// Every job that changed, after it did. A reader that falls behind misses some, and is told so.
+    /// Subscribes to committed job changes. A receiver that lags misses some, and gets a `Lagged` error.
     fn changes(&self) -> broadcast::Receiver<Arc<Job>>;
 }

@@ -1,36 +1,36 @@
-//! Which servers the settings name.
+//! The configuration and addresses of the replication servers.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// The servers that keep copies of jobs, and what becomes of jobs without them.
+/// The replication servers, and the policy for when they or a member are unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsConfig {
-    /// One, or three and more: `nats://nats-1.lan:4222`, or `tls://line-4@nats-1.lan`.
+    /// The addresses of one server, or of at least three: `nats://nats-1.lan:4222`, or `tls://line-4@nats-1.lan`.
     pub servers: Vec<String>,
-    /// The members of the cluster that run these servers, in the order of their numbers; none where the plant runs them.
+    /// The members that run the servers, ordered by server number; empty for external servers.
     pub members: Vec<String>,
-    /// The password of the user in their addresses.
+    /// The password of the user in the servers' addresses.
     pub password: Option<Password>,
-    /// The file with the authorities that TLS trusts; `None` is that of the system.
+    /// The CA bundle for TLS; `None` uses the system's.
     pub ca_file: Option<PathBuf>,
-    /// Whether jobs are rejected that cannot be copied.
+    /// Whether to reject jobs that cannot be replicated.
     pub is_required: bool,
-    /// How long a member gives no sign of life before others take over its jobs.
+    /// How long a member may go without a heartbeat before others take over its jobs.
     pub takeover_after: Duration,
 }
 
-/// Where a password is.
+/// The source of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Password {
-    /// In a file, which is read at each connection.
+    /// A file, which is read at each connection.
     File(PathBuf),
-    /// Here.
+    /// A value in memory.
     Value(ReplicationSecret),
 }
 
-/// What lets members into the servers that they run for each other. Logs never show it.
+/// The shared secret that authenticates members to the servers that they run. It is redacted in logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ReplicationSecret(String);
 
@@ -38,27 +38,27 @@ impl ReplicationSecret {
     /// Hexadecimal digits of a secret: 32 bytes.
     const DIGITS: usize = 64;
 
-    /// `None`: it is none.
+    /// Parses a secret; `None` unless `text` is 64 hexadecimal digits.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let is_secret = text.len() == Self::DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_secret.then(|| Self(text.to_owned()))
     }
 
-    /// A new one.
+    /// Generates a random secret.
     #[must_use]
     pub fn random() -> Self {
         Self(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()))
     }
 
-    /// What tells it from others, and gives nothing of it away.
+    /// Returns a short hash that identifies the secret without revealing it.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         let hash = digest(&SHA256, self.0.as_bytes());
         hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Its text, for whom it lets in.
+    /// Returns the secret in plain text, for authentication.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -71,27 +71,27 @@ impl fmt::Debug for ReplicationSecret {
     }
 }
 
-/// Copies of each job where there are enough servers of the plant.
+/// The replication factor on external servers, if there are enough of them.
 const COPIES: usize = 3;
 
-/// How the servers that members run name themselves.
-const NAME: &str = "lineside-";
+/// The name prefix of servers that members run.
+const NAME_PREFIX: &str = "lineside-";
 
-/// The user that these servers know.
+/// The user name on servers that members run.
 const USER: &str = "lineside";
 
 impl NatsConfig {
-    /// The address of a server that a member runs, where this machine reaches it on a port of its own.
+    /// Returns the address of a member's server that is forwarded to the local `port`.
     #[must_use]
     pub fn forwarded(port: u16) -> String {
         format!("nats://{USER}@127.0.0.1:{port}")
     }
 
-    /// How many servers keep each job.
+    /// Returns the replication factor.
     pub(super) fn copies(&self) -> usize {
-        // All of those that are there for nothing else: two of five may be lost.
-        let most = if self.members.is_empty() { COPIES } else { self.members.len() };
-        let servers = self.servers.len().min(most);
+        // Servers that members run are dedicated to jobs, so use them all: five tolerate the loss of two.
+        let max = if self.members.is_empty() { COPIES } else { self.members.len() };
+        let servers = self.servers.len().min(max);
         if servers < COPIES { 1 } else { servers }
     }
 
@@ -100,20 +100,20 @@ impl NatsConfig {
         if self.members.is_empty() { "jobs.nats" } else { "jobs.engine" }
     }
 
-    /// What people call them.
+    /// Returns the servers' display names.
     pub(super) fn names(&self) -> &[String] {
         if self.members.is_empty() { &self.servers } else { &self.members }
     }
 
-    /// What people call a server that names itself so.
+    /// Maps a NATS server name to its display name.
     pub(super) fn name_of<'a>(&'a self, server: &'a str) -> &'a str {
-        let number = server.strip_prefix(NAME).and_then(|number| number.parse::<usize>().ok());
+        let number = server.strip_prefix(NAME_PREFIX).and_then(|number| number.parse::<usize>().ok());
         let member = number.and_then(|number| self.members.get(number.checked_sub(1)?));
         member.map_or(server, String::as_str)
     }
 }
 
-/// One server.
+/// A parsed server address.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Address<'a> {
     pub(super) is_secure: bool,
@@ -123,14 +123,15 @@ pub(super) struct Address<'a> {
 
 impl<'a> Address<'a> {
     /// # Errors
-    /// It is none; the text says what is wrong with it, without what may be a password.
+    /// The address is invalid. The message never quotes it, since it may contain a password.
     pub(super) fn of(url: &'a str) -> Result<Self, String> {
-        let none = || "write each address like nats://nats-1.lan:4222 or tls://line-4@nats-1.lan".to_owned();
-        let (scheme, rest) = url.split_once("://").ok_or_else(none)?;
+        let invalid =
+            || "write each address like nats://nats-1.lan:4222 or tls://line-4@nats-1.lan".to_owned();
+        let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
         let is_secure = match scheme {
             "nats" => false,
             "tls" => true,
-            _ => return Err(none()),
+            _ => return Err(invalid()),
         };
         let (user, host) = match rest.rsplit_once('@') {
             Some((user, host)) => (Some(user), host),
@@ -141,18 +142,18 @@ impl<'a> Address<'a> {
                 "an address has a password in it, which lists and logs would show: write it into a file";
             return Err(why.to_owned());
         }
-        let is_of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_of_host) || user == Some("") {
-            return Err(none());
+        let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+        if host.is_empty() || !host.bytes().all(is_host_byte) || user == Some("") {
+            return Err(invalid());
         }
         Ok(Self { is_secure, user, host })
     }
 }
 
-/// Whether these servers can keep copies of jobs.
+/// Validates a list of replication server addresses.
 ///
 /// # Errors
-/// They cannot; the text says why.
+/// An address is invalid, there are exactly two, or they differ in user or TLS.
 pub fn check_servers(servers: &[String]) -> Result<(), String> {
     let addresses = servers.iter().map(|url| Address::of(url)).collect::<Result<Vec<_>, _>>()?;
     if addresses.len() == 2 {

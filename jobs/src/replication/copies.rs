@@ -1,9 +1,9 @@
-//! What the engine has of jobs: one record for each that has not ended, one for each end, and the signs of life of members.
+//! The records in the replica store: one per unfinished job, one per outcome, and the members' heartbeats.
 //!
 //! ```text
-//! open.JOB.head         who runs it, and what it asks for       open.JOB.PART.0 …  a longer body, in pieces
-//! end.JOB.head          what became of it; the first one stays  end.JOB.PART.0 …   a longer answer
-//! member.ID             is there as long as the member is
+//! open.JOB.head         the holder and the request              open.JOB.PART.0 …  a large body, in pieces
+//! end.JOB.head          the outcome; the first write wins       end.JOB.PART.0 …   a large response
+//! member.ID             a heartbeat, which expires unless renewed
 //! ```
 
 use std::{
@@ -20,25 +20,24 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lineside_wire::NodeId;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ReplicaStore, ReplicationError, ReplicationStatus, rules::REMEMBERED};
+use super::{ReplicaStore, ReplicationError, ReplicationStatus, rules::END_RETENTION};
 use crate::{
     Answer, Attempt, Job, JobId, NewJob, Owner, Status, StoreError, UnixMs, Webhook,
     head::{AnswerHead, RequestHead},
 };
 
-/// Longest body that is in the record of its job.
+/// The largest body that is stored inline in its job's record.
 const INLINE_MAX: usize = 64 << 10;
 
-/// Longest piece of a longer one: half of what NATS takes for a message.
+/// The piece size for larger bodies: half of the NATS message limit.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// Pieces that are on their way at one time.
-const PIECES_AT_ONCE: usize = 4;
+const PIECES_IN_FLIGHT_MAX: usize = 4;
 
-/// A job that has not ended.
+/// The record of an unfinished job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Open {
-    /// Who runs it.
+    /// The member responsible for running the job.
     pub(crate) holder: NodeId,
     created_at: UnixMs,
     owner: Vec<u8>,
@@ -53,10 +52,10 @@ pub(crate) struct Open {
     pieces: Option<Pieces>,
 }
 
-/// What became of a job.
+/// The record of a job's outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct End {
-    /// Who says so.
+    /// The member that wrote the record.
     by: NodeId,
     created_at: UnixMs,
     owner: Vec<u8>,
@@ -73,25 +72,25 @@ pub(crate) struct End {
     pieces: Option<Pieces>,
 }
 
-/// A body that is too long for the record of its job.
+/// A reference to a body that is too large to store inline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pieces {
-    /// The word in their keys: two that write at one time do not mix theirs.
+    /// A random token in the pieces' keys, which keeps concurrent writers apart.
     part: String,
     count: usize,
 }
 
-/// What is read of a record.
+/// A decoded record.
 #[derive(Clone, Debug)]
-pub(crate) struct Read<T> {
+pub(crate) struct Entry<T> {
     pub(crate) head: T,
-    /// As far as it is in the record.
+    /// The inline body; empty if the body is stored in pieces.
     body: Bytes,
     revision: u64,
 }
 
-impl<T: Head> Read<T> {
-    /// Whether its body is too long for the record.
+impl<T: Head> Entry<T> {
+    /// Whether the body is stored in pieces.
     pub(crate) fn is_long(&self) -> bool {
         self.head.clone().pieces().is_some()
     }
@@ -115,7 +114,7 @@ impl Open {
         }
     }
 
-    /// The job as it was handed in, and when.
+    /// Reconstructs the submitted job, and returns it with its submission time.
     pub(crate) fn with(self, body: Bytes) -> (NewJob, UnixMs) {
         let job = NewJob {
             owner: Owner::from_bytes(&self.owner).unwrap_or_default(),
@@ -132,8 +131,8 @@ impl Open {
         (job, self.created_at)
     }
 
-    /// As it is told while its member is off and nobody has taken it over.
-    pub(crate) fn shown(&self, id: JobId, copies: u8) -> Job {
+    /// Describes the job for callers while its member is down and no other has taken it over.
+    pub(crate) fn to_job(&self, id: JobId, copies: u8) -> Job {
         Job {
             id,
             known_as: None,
@@ -179,17 +178,17 @@ impl End {
         }
     }
 
-    /// Whether its response can still be fetched. Behind that time, a long one is gone.
+    /// Whether the response can still be fetched. The pieces of a large one are deleted at `expires_at`.
     pub(crate) fn has_answer(&self, now: UnixMs) -> bool {
         self.answer.is_some() && self.expires_at.is_none_or(|at| now < at)
     }
 
-    /// The response that the job came to, if it has one.
+    /// Returns the job's response, if it has one.
     pub(crate) fn answer(&self, body: Bytes) -> Option<Answer> {
         self.answer.clone().map(|head| head.with(body))
     }
 
-    pub(crate) fn shown(&self, id: JobId, copies: u8) -> Job {
+    pub(crate) fn to_job(&self, id: JobId, copies: u8) -> Job {
         Job {
             id,
             known_as: None,
@@ -217,7 +216,7 @@ impl End {
 
 /// A record with a body that may be in pieces.
 pub(crate) trait Head: Clone + Serialize + DeserializeOwned {
-    /// The first word of its keys.
+    /// The first token of the record's keys.
     const KIND: &'static str;
     fn pieces(&mut self) -> &mut Option<Pieces>;
 }
@@ -238,7 +237,7 @@ impl Head for End {
     }
 }
 
-/// The length of the head, the head as JSON, and the body.
+/// Encodes the length of the head, the head as JSON, and the body.
 fn encode(head: &impl Serialize, body: &[u8]) -> Bytes {
     let head = serde_json::to_vec(head).expect("texts and numbers");
     let mut value = BytesMut::with_capacity(4 + head.len() + body.len());
@@ -255,17 +254,17 @@ fn decode<T: DeserializeOwned>(mut value: Bytes) -> Option<(T, Bytes)> {
     Some((head, value.split_off(4 + length as usize)))
 }
 
-/// The jobs of all members, as the engine has them.
+/// Typed access to all members' jobs in the replica store.
 pub(crate) struct Copies {
     engine: Arc<dyn ReplicaStore>,
     own: NodeId,
-    /// Whether a job is rejected that cannot be copied.
+    /// Whether to reject jobs that cannot be replicated.
     is_required: AtomicBool,
-    /// Jobs that were rejected when the engine may have had them already: as many as are handed in while it is new that it does
-    /// not answer.
+    /// Rejected jobs that may have reached the replica store, and must be deleted from it. The list only grows at the
+    /// start of an outage, before submissions fail fast.
     withdrawn: Mutex<Vec<JobId>>,
-    /// When the engine was made that got the first job of this process.
-    first_made_at: OnceLock<i128>,
+    /// The epoch of the replica store that received this process's first job.
+    first_epoch: OnceLock<i128>,
 }
 
 impl std::fmt::Debug for Copies {
@@ -274,22 +273,22 @@ impl std::fmt::Debug for Copies {
     }
 }
 
-/// A job that the engine may have, and its member not yet. Dropped, it is withdrawn.
-pub(crate) struct HandedIn<'a> {
+/// Guards a job that may be replicated but is not yet stored locally. Dropping the guard withdraws the replica.
+pub(crate) struct ReplicaGuard<'a> {
     copies: &'a Copies,
     id: Option<JobId>,
-    /// How many servers have it.
+    /// The number of servers that hold the job.
     pub(crate) count: u8,
 }
 
-impl HandedIn<'_> {
-    /// The member has it, too.
+impl ReplicaGuard<'_> {
+    /// Disarms the guard, so that the replica is kept.
     pub(crate) fn keep(mut self) {
         self.id = None;
     }
 }
 
-impl Drop for HandedIn<'_> {
+impl Drop for ReplicaGuard<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             self.copies.withdrawn().push(id);
@@ -304,11 +303,11 @@ impl Copies {
             own,
             is_required: is_required.into(),
             withdrawn: Mutex::default(),
-            first_made_at: OnceLock::new(),
+            first_epoch: OnceLock::new(),
         }
     }
 
-    /// Has jobs rejected from now on that cannot be copied, or not.
+    /// Sets whether to reject jobs that cannot be replicated.
     pub(super) fn require(&self, is_required: bool) {
         self.is_required.store(is_required, Relaxed);
     }
@@ -321,19 +320,19 @@ impl Copies {
         self.engine.status()
     }
 
-    /// When the engine began to know of jobs.
-    pub(super) fn made_at(&self) -> Option<i128> {
-        self.engine.made_at()
+    /// Returns the replica store's current epoch.
+    pub(super) fn epoch(&self) -> Option<i128> {
+        self.engine.epoch()
     }
 
-    /// The same, of the engine that got the first job of this process.
-    pub(super) fn first_made_at(&self) -> Option<i128> {
-        self.first_made_at.get().copied()
+    /// Returns the epoch of the replica store that received this process's first job.
+    pub(super) fn first_epoch(&self) -> Option<i128> {
+        self.first_epoch.get().copied()
     }
 
-    fn note_engine(&self) {
-        if let Some(made_at) = self.made_at() {
-            self.first_made_at.get_or_init(|| made_at);
+    fn record_epoch(&self) {
+        if let Some(epoch) = self.epoch() {
+            self.first_epoch.get_or_init(|| epoch);
         }
     }
 
@@ -345,34 +344,34 @@ impl Copies {
         self.withdrawn.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives a new job to the engine. `None`: it is off, and the settings have this machine's disk do.
-    pub(crate) async fn hand_in(
+    /// Replicates a new job. Returns `None` if the servers are unavailable and replication is optional.
+    pub(crate) async fn replicate(
         &self,
         id: JobId,
         job: &NewJob,
         now: UnixMs,
-    ) -> Result<Option<HandedIn<'_>>, StoreError> {
-        if let Err(error) = self.engine.hope() {
+    ) -> Result<Option<ReplicaGuard<'_>>, StoreError> {
+        if let Err(error) = self.engine.check_available() {
             let refused = Err(StoreError::Unavailable(error.to_string()));
             return if self.is_required() { refused } else { Ok(None) };
         }
-        let mut handed_in = HandedIn { copies: self, id: Some(id), count: 0 };
+        let mut guard = ReplicaGuard { copies: self, id: Some(id), count: 0 };
         match self.open(id, job, now).await {
-            // An earlier try has come through.
+            // A conflict means that an earlier attempt succeeded.
             Ok(()) | Err(ReplicationError::Conflict) => {
-                handed_in.count = self.status().copies;
-                Ok(Some(handed_in))
+                guard.count = self.status().copies;
+                Ok(Some(guard))
             }
-            // It is withdrawn: should the engine have it after all, it would run it for nobody.
+            // The guard withdraws the job: if the write succeeded after all, a rejected job could otherwise run.
             Err(error) if self.is_required() => Err(StoreError::Unavailable(error.to_string())),
             Err(_) => {
-                handed_in.keep();
+                guard.keep();
                 Ok(None)
             }
         }
     }
 
-    /// Gives the engine a job that this member runs. `Conflict`: it has it.
+    /// Writes a job's record, with this member as its holder. Fails with `Conflict` if the record exists.
     pub(super) async fn open(
         &self,
         id: JobId,
@@ -380,17 +379,17 @@ impl Copies {
         created_at: UnixMs,
     ) -> Result<(), ReplicationError> {
         let open = Open::of(self.own, job, created_at);
-        self.write(id, open, job.request.body.clone(), Some(0), None).await.inspect(|()| self.note_engine())
+        self.write(id, open, job.request.body.clone(), Some(0), None).await.inspect(|()| self.record_epoch())
     }
 
-    /// Tells what became of a job. `Conflict`: the engine has another end.
+    /// Writes a job's end record. Fails with `Conflict` if a different one exists.
     pub(super) async fn end(&self, id: JobId, end: End, body: Bytes) -> Result<(), ReplicationError> {
         let now = end.ended_at.unwrap_or_default();
-        let kept = Duration::from_millis(end.expires_at.unwrap_or_default().saturating_sub(now));
-        let kept = kept.max(Duration::from_secs(1));
-        // A member that was off wants to know what others did with its jobs, though nobody can fetch their responses any more.
-        let known_for = if id.member == self.own { kept } else { kept.max(REMEMBERED) };
-        match self.write(id, end.clone(), body, Some(0), Some((known_for, kept))).await {
+        let retention = Duration::from_millis(end.expires_at.unwrap_or_default().saturating_sub(now));
+        let retention = retention.max(Duration::from_secs(1));
+        // A returning member needs the outcomes of its jobs that others ran, even after the responses have expired.
+        let record_ttl = if id.member == self.own { retention } else { retention.max(END_RETENTION) };
+        match self.write(id, end.clone(), body, Some(0), Some((record_ttl, retention))).await {
             Err(ReplicationError::Conflict) => {
                 let before = self.read::<End>(id).await?;
                 let is_own = |before: &End| before.by == end.by && before.ended_at == end.ended_at;
@@ -400,39 +399,42 @@ impl Copies {
             }
             done => done?,
         }
-        self.forget(id).await
+        self.delete_open(id).await
     }
 
-    /// Has another member run a job; `Conflict`: somebody was faster.
-    pub(super) async fn take_over(&self, id: JobId, open: &Read<Open>) -> Result<(), ReplicationError> {
+    /// Makes this member the job's holder. Fails with `Conflict` if another member changed the record first.
+    pub(super) async fn take_over(&self, id: JobId, open: &Entry<Open>) -> Result<(), ReplicationError> {
         let head = Open { holder: self.own, ..open.head.clone() };
         let value = encode(&head, &open.body);
-        self.engine.write(key::<Open>(id), value, Some(open.revision), None).await.map(|_| self.note_engine())
+        self.engine
+            .write(key::<Open>(id), value, Some(open.revision), None)
+            .await
+            .map(|_| self.record_epoch())
     }
 
-    /// Deletes what the engine has of a job that has not ended.
-    pub(super) async fn forget(&self, id: JobId) -> Result<(), ReplicationError> {
+    /// Deletes the records of an unfinished job.
+    pub(super) async fn delete_open(&self, id: JobId) -> Result<(), ReplicationError> {
         self.engine.remove(format!("{}.{id}", Open::KIND)).await
     }
 
-    /// Deletes the end of a job, which runs again.
-    pub(super) async fn forget_end(&self, id: JobId) -> Result<(), ReplicationError> {
+    /// Deletes the end record of a job that is being retried.
+    pub(super) async fn delete_end(&self, id: JobId) -> Result<(), ReplicationError> {
         self.engine.remove(format!("{}.{id}", End::KIND)).await
     }
 
-    /// Deletes one job that was rejected, or whose caller left too early to know. Gives its id; `None`: there is none.
+    /// Deletes the replica of one rejected or abandoned submission. Returns its id, or `None` if none is pending.
     pub(super) async fn withdraw(&self) -> Result<Option<JobId>, ReplicationError> {
         let Some(id) = self.withdrawn().pop() else { return Ok(None) };
-        if let Err(error) = self.forget(id).await {
+        if let Err(error) = self.delete_open(id).await {
             self.withdrawn().push(id);
             return Err(error);
         }
         Ok(Some(id))
     }
 
-    /// Says that this member is alive, for so long.
-    pub(super) async fn sign(&self, lasts: Duration) -> Result<(), ReplicationError> {
-        self.engine.write(format!("member.{}", self.own), Bytes::new(), None, Some(lasts)).await.map(drop)
+    /// Marks this member as alive for `ttl`.
+    pub(super) async fn heartbeat(&self, ttl: Duration) -> Result<(), ReplicationError> {
+        self.engine.write(format!("member.{}", self.own), Bytes::new(), None, Some(ttl)).await.map(drop)
     }
 
     pub(super) async fn alive(&self) -> Result<BTreeSet<NodeId>, ReplicationError> {
@@ -440,42 +442,43 @@ impl Copies {
         Ok(keys.iter().filter_map(|key| key.rsplit('.').next()?.parse().ok()).collect())
     }
 
-    /// Whether a member gives signs of life now.
+    /// Whether a member has an unexpired heartbeat.
     pub(super) async fn is_alive(&self, member: NodeId) -> Result<bool, ReplicationError> {
         Ok(self.engine.read(format!("member.{member}")).await?.is_some())
     }
 
-    /// All jobs that have not ended.
+    /// Lists all unfinished jobs.
     pub(super) async fn open_ids(&self) -> Result<Vec<JobId>, ReplicationError> {
         let keys = self.engine.keys(format!("{}.*.head", Open::KIND)).await?;
         Ok(keys.iter().filter_map(|key| key.split('.').nth(1)?.parse().ok()).collect())
     }
 
-    pub(crate) async fn read<T: Head>(&self, id: JobId) -> Result<Option<Read<T>>, ReplicationError> {
+    pub(crate) async fn read<T: Head>(&self, id: JobId) -> Result<Option<Entry<T>>, ReplicationError> {
         let Some(record) = self.engine.read(key::<T>(id)).await? else { return Ok(None) };
-        let unknown = || ReplicationError::Off("a record of it was written by a newer Lineside".to_owned());
+        let unknown =
+            || ReplicationError::Unavailable("a record of it was written by a newer Lineside".to_owned());
         let (head, body) = decode(record.value).ok_or_else(unknown)?;
-        Ok(Some(Read { head, body, revision: record.revision }))
+        Ok(Some(Entry { head, body, revision: record.revision }))
     }
 
-    /// The whole body.
-    pub(crate) async fn body<T: Head>(&self, id: JobId, read: &Read<T>) -> Result<Bytes, ReplicationError> {
+    /// Returns a record's body, reassembled from its pieces if necessary.
+    pub(crate) async fn body<T: Head>(&self, id: JobId, read: &Entry<T>) -> Result<Bytes, ReplicationError> {
         let Some(Pieces { part, count }) = read.head.clone().pieces().take() else {
             return Ok(read.body.clone());
         };
         let piece = |at: usize| {
             let key = format!("{}.{id}.{part}.{at}", T::KIND);
             async move {
-                let gone = || ReplicationError::Off("a chunk of a large body is missing".to_owned());
+                let gone = || ReplicationError::Unavailable("a chunk of a large body is missing".to_owned());
                 self.engine.read(key).await?.map(|record| record.value).ok_or_else(gone)
             }
         };
         let pieces: Vec<Bytes> =
-            stream::iter((0..count).map(piece)).buffered(PIECES_AT_ONCE).try_collect().await?;
+            stream::iter((0..count).map(piece)).buffered(PIECES_IN_FLIGHT_MAX).try_collect().await?;
         Ok(pieces.concat().into())
     }
 
-    /// Writes a record, after the pieces of its body. `keep_for` is how long the record is there, and how long the pieces are.
+    /// Writes a record, after the pieces of its body. `keep_for` holds the TTLs of the record and of the pieces.
     async fn write<T: Head>(
         &self,
         id: JobId,
@@ -494,7 +497,10 @@ impl Copies {
             let piece = body.slice(at * PIECE_BYTES..body.len().min((at + 1) * PIECE_BYTES));
             self.engine.write(format!("{}.{id}.{part}.{at}", T::KIND), piece, None, keep_pieces_for)
         };
-        stream::iter((0..count).map(write)).buffer_unordered(PIECES_AT_ONCE).try_collect::<Vec<_>>().await?;
+        stream::iter((0..count).map(write))
+            .buffer_unordered(PIECES_IN_FLIGHT_MAX)
+            .try_collect::<Vec<_>>()
+            .await?;
         *head.pieces() = Some(Pieces { part: part.clone(), count });
         let done = self.engine.write(key::<T>(id), encode(&head, &[]), expected, keep_for).await;
         if done == Err(ReplicationError::Conflict) {

@@ -16,39 +16,39 @@ impl Nats {
 
     pub(super) fn change(&self, _: NatsConfig) {}
 
-    pub(super) const fn let_go(&self) {}
+    pub(super) const fn disconnect(&self) {}
 
     pub(super) async fn run(&self) {
         std::future::pending::<()>().await;
     }
 }
 
-fn off<'a, T>() -> Reply<'a, T> {
-    Box::pin(async { Err(ReplicationError::Off(NO_REPLICATION.to_owned())) })
+fn unavailable<'a, T>() -> Reply<'a, T> {
+    Box::pin(async { Err(ReplicationError::Unavailable(NO_REPLICATION.to_owned())) })
 }
 
 impl ReplicaStore for Nats {
     fn read(&self, _: String) -> Reply<'_, Option<Record>> {
-        off()
+        unavailable()
     }
 
     fn write(&self, _: String, _: Bytes, _: Option<u64>, _: Option<Duration>) -> Reply<'_, u64> {
-        off()
+        unavailable()
     }
 
     fn remove(&self, _: String) -> Reply<'_, ()> {
-        off()
+        unavailable()
     }
 
     fn keys(&self, _: String) -> Reply<'_, Vec<String>> {
-        off()
+        unavailable()
     }
 
-    fn hope(&self) -> Result<(), ReplicationError> {
-        Err(ReplicationError::Off(NO_REPLICATION.to_owned()))
+    fn check_available(&self) -> Result<(), ReplicationError> {
+        Err(ReplicationError::Unavailable(NO_REPLICATION.to_owned()))
     }
 
-    fn made_at(&self) -> Option<i128> {
+    fn epoch(&self) -> Option<i128> {
         None
     }
 

@@ -1,6 +1,7 @@
-//! The engine that plants have: NATS with JetStream, 2.12 or newer. One stream keeps the latest message of each subject.
+//! A replica store on NATS with JetStream, 2.12 or newer. One stream keeps the latest message of each subject.
 //!
-//! A publish during an election is rejected or lost. It is repeated under the same message id, which the servers take once.
+//! A publish during an election is rejected or lost. It is retried with the same message id, which the servers
+//! deduplicate.
 
 mod connection;
 
@@ -23,55 +24,54 @@ use tokio::time::{Instant, sleep};
 
 use super::{NatsConfig, Record, ReplicaStore, ReplicationError, ReplicationStatus, Reply};
 
-/// How long a call goes on trying: an election takes up to five seconds. An outage that lasts longer already is told at once.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// How long an operation is retried: an election takes up to five seconds. Once an outage has lasted this long,
+/// operations fail fast.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long the servers have for one response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The header by which servers know a message that is sent again.
+/// The header by which the servers deduplicate messages.
 const MESSAGE_ID: &str = "Nats-Msg-Id";
 
-/// See the module.
+/// A [`ReplicaStore`] backed by one stream.
 pub(super) struct Nats {
     /// The name of the stream.
     name: String,
-    /// How its subjects begin.
+    /// The prefix of the stream's subjects.
     prefix: String,
     link: RwLock<Link>,
 }
 
-/// What the servers are asked by.
+/// The client handles for requests to the stream.
 #[derive(Clone)]
 struct Handle {
     context: Context,
     stream: Stream,
 }
 
-/// How it stands with the servers.
+/// The state of the connection to the servers.
 struct Link {
-    /// `None`: there are to be no servers any more.
+    /// `None` once replication is disabled.
     config: Option<Arc<NatsConfig>>,
     handle: Option<Handle>,
     status: ReplicationStatus,
-    /// Since when they do not do as they should.
-    off_since: Option<Instant>,
-    /// Since when some of them lack what the others have.
+    /// When the current outage began.
+    down_since: Option<Instant>,
+    /// Since when some replica has been lagging.
     behind_since: Option<Instant>,
 }
 
 impl Nats {
     pub(super) fn new(cluster: ClusterId, config: NatsConfig) -> Self {
-        // Half of it tells clusters apart, and leaves room in the names of files.
+        // Half of the id is enough to distinguish clusters, and keeps file names short.
         let cluster: String = cluster.to_string().chars().take(16).collect();
         let link = Link {
             status: status(&config),
             config: Some(Arc::new(config)),
             handle: None,
-            off_since: Some(Instant::now()),
+            down_since: Some(Instant::now()),
             behind_since: None,
         };
         Self {
@@ -85,26 +85,26 @@ impl Nats {
         self.link.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn link_to_change(&self) -> std::sync::RwLockWriteGuard<'_, Link> {
+    fn link_mut(&self) -> std::sync::RwLockWriteGuard<'_, Link> {
         self.link.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Goes to other servers, or to the same ones by other addresses. Those before are asked until these answer.
+    /// Switches to different servers or addresses. The old connection is used until the new one works.
     pub(super) fn change(&self, config: NatsConfig) {
-        let mut link = self.link_to_change();
+        let mut link = self.link_mut();
         if link.config.as_deref() != Some(&config) {
             link.status.servers = config.names().to_vec();
             link.status.is_managed = !config.members.is_empty();
             if link.config.replace(Arc::new(config)).is_none() {
-                // These have the usual time to answer.
-                link.off_since = Some(Instant::now());
+                // Replication was disabled, so the new servers get the full retry timeout.
+                link.down_since = Some(Instant::now());
             }
         }
     }
 
-    /// Ends the connection: there are to be no servers any more.
-    pub(super) fn let_go(&self) {
-        let mut link = self.link_to_change();
+    /// Closes the connection when replication is disabled.
+    pub(super) fn disconnect(&self) {
+        let mut link = self.link_mut();
         link.config = None;
         link.handle = None;
         link.status = ReplicationStatus::default();
@@ -114,37 +114,38 @@ impl Nats {
         format!("{}.{key}", self.prefix)
     }
 
-    /// What the servers are asked by, as long as there is hope.
+    /// Returns the handle, or `None` while connecting. Fails after `deadline`, or if the outage has lasted too long.
     fn handle(&self, deadline: Instant) -> Result<Option<Handle>, ReplicationError> {
         let link = self.link();
         let now = Instant::now();
-        let is_off = link.config.is_none() || link.off_since.is_some_and(|since| since + PATIENCE <= now);
-        if is_off || deadline <= now {
+        let is_down =
+            link.config.is_none() || link.down_since.is_some_and(|since| since + RETRY_TIMEOUT <= now);
+        if is_down || deadline <= now {
             let why = link.status.problem.clone();
             let why = why.unwrap_or_else(|| "the job replication servers do not respond".to_owned());
-            return Err(ReplicationError::Off(why));
+            return Err(ReplicationError::Unavailable(why));
         }
         Ok(link.handle.clone())
     }
 
-    /// Asks the servers until they answer, as long as there is hope.
-    async fn ask<T, F: Future<Output = Result<T, String>>>(
+    /// Retries `operation` until it succeeds or [`RETRY_TIMEOUT`] expires.
+    async fn retry<T, F: Future<Output = Result<T, String>>>(
         &self,
-        question: impl Fn(Stream) -> F,
+        operation: impl Fn(Stream) -> F,
     ) -> Result<T, ReplicationError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             if let Some(Handle { stream, .. }) = self.handle(deadline)? {
-                match question(stream).await {
-                    Ok(answer) => return Ok(answer),
+                match operation(stream).await {
+                    Ok(response) => return Ok(response),
                     Err(error) => tracing::debug!(error, "retrying a NATS request"),
                 }
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// The latest message of a subject, from the server that leads: another one may be behind.
+    /// Reads a subject's latest message from the leader, since followers may lag.
     async fn latest(stream: Stream, subject: String) -> Result<Option<(Record, Option<String>)>, String> {
         match stream.raw_message_builder().last_by_subject(subject).send().await {
             Ok(message) => {
@@ -171,8 +172,8 @@ impl Nats {
         if let Some(keep_for) = keep_for {
             message = message.ttl(keep_for);
         }
-        let deadline = Instant::now() + PATIENCE;
-        let mut is_repeated = false;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut is_retry = false;
         let mut refused = None;
         loop {
             let handle = self.handle(deadline).map_err(|error| refused.take().unwrap_or(error))?;
@@ -185,9 +186,9 @@ impl Nats {
                 match stored {
                     Ok(stored) => return Ok(stored.sequence),
                     Err(error) if error.kind() == PublishErrorKind::WrongLastSequence => {
-                        // The change that is in the way may be this one, whose receipt was lost.
-                        let latest = if is_repeated {
-                            self.ask(|stream| Self::latest(stream, subject.clone())).await?
+                        // The conflicting write may be an earlier attempt whose acknowledgement was lost.
+                        let latest = if is_retry {
+                            self.retry(|stream| Self::latest(stream, subject.clone())).await?
                         } else {
                             None
                         };
@@ -196,27 +197,27 @@ impl Nats {
                     }
                     Err(error) if error.kind() == PublishErrorKind::MaxPayloadExceeded => {
                         let why = "NATS rejects messages of 600 KiB: give max_payload its usual value (1MB)";
-                        return Err(ReplicationError::Off(why.to_owned()));
+                        return Err(ReplicationError::Unavailable(why.to_owned()));
                     }
                     Err(error) => {
                         tracing::debug!(%error, "resending a message to NATS");
                         refused = refusal(&error);
                     }
                 }
-                is_repeated = true;
+                is_retry = true;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Why servers that respond do not take a message, for example because their disk is full.
+/// Extracts the reason why the servers rejected a message, such as a full disk.
 fn refusal(error: &PublishError) -> Option<ReplicationError> {
     let why = error.source()?.downcast_ref::<async_nats::jetstream::Error>()?;
-    Some(ReplicationError::Off(format!("the job replication servers reject jobs: {why}")))
+    Some(ReplicationError::Unavailable(format!("the job replication servers reject jobs: {why}")))
 }
 
-/// How it stands before the first connection.
+/// Returns the status before the first connection.
 fn status(config: &NatsConfig) -> ReplicationStatus {
     ReplicationStatus {
         servers: config.names().to_vec(),
@@ -228,9 +229,9 @@ fn status(config: &NatsConfig) -> ReplicationStatus {
 impl ReplicaStore for Nats {
     fn read(&self, key: String) -> Reply<'_, Option<Record>> {
         let subject = self.subject(&key);
-        // Pieces of long bodies never change: any server will do that has them.
+        // Pieces of large bodies are immutable, so any replica that has them can serve the read.
         let is_piece = !key.ends_with(".head") && !key.starts_with("member.");
-        Box::pin(self.ask(move |stream| {
+        Box::pin(self.retry(move |stream| {
             let subject = subject.clone();
             async move {
                 if is_piece {
@@ -257,9 +258,9 @@ impl ReplicaStore for Nats {
         Box::pin(self.publish(self.subject(&key), value, expected, keep_for))
     }
 
-    fn remove(&self, words: String) -> Reply<'_, ()> {
-        let filter = format!("{}.>", self.subject(&words));
-        Box::pin(self.ask(move |stream| {
+    fn remove(&self, key_prefix: String) -> Reply<'_, ()> {
+        let filter = format!("{}.>", self.subject(&key_prefix));
+        Box::pin(self.retry(move |stream| {
             let purge = stream.purge().filter(filter.clone());
             async move { purge.await.map(drop).map_err(|error| error.to_string()) }
         }))
@@ -267,7 +268,7 @@ impl ReplicaStore for Nats {
 
     fn keys(&self, filter: String) -> Reply<'_, Vec<String>> {
         let filter = self.subject(&filter);
-        Box::pin(self.ask(move |stream| {
+        Box::pin(self.retry(move |stream| {
             let filter = filter.clone();
             async move {
                 let subjects = stream.info_with_subjects(filter).await.map_err(|error| error.to_string())?;
@@ -278,11 +279,11 @@ impl ReplicaStore for Nats {
         }))
     }
 
-    fn hope(&self) -> Result<(), ReplicationError> {
-        self.handle(Instant::now() + PATIENCE).map(drop)
+    fn check_available(&self) -> Result<(), ReplicationError> {
+        self.handle(Instant::now() + RETRY_TIMEOUT).map(drop)
     }
 
-    fn made_at(&self) -> Option<i128> {
+    fn epoch(&self) -> Option<i128> {
         let handle = self.link().handle.clone()?;
         Some(handle.stream.cached_info().created.unix_timestamp_nanos())
     }

@@ -1,4 +1,4 @@
-//! Whose job is whose, when members vanish and come back. Pure.
+//! Decides which member holds a job as members fail and return. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,72 +7,72 @@ use std::{
 
 use lineside_wire::NodeId;
 
-/// How long the engine remembers the end of a job that another member than its first one has told: longer than plants
-/// stand still.
-pub(super) const REMEMBERED: Duration = Duration::from_secs(35 * 24 * 3600);
+/// The retention of an end record written by a member other than the job's original one. It outlasts a plant shutdown.
+pub(super) const END_RETENTION: Duration = Duration::from_secs(35 * 24 * 3600);
 
-/// What the engine has of a job.
+/// A job's state in the replica store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum RemoteState {
     Nothing,
-    /// It has not ended, and this member is to run it.
+    /// The job is unfinished, and held by the given member.
     Open(NodeId),
     Ended,
 }
 
-/// What a member does with a row that it has asked about.
+/// The action that reconciles a held job with the replica store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// It is this member's to run.
+    /// This member is the holder, and runs the job.
     Run,
-    /// The engine has lost it.
-    HandInAgain,
-    /// Another one runs it: ask again later.
+    /// The replica store has lost the job.
+    Resubmit,
+    /// Another member is the holder: check again later.
     Wait,
-    /// The row takes the end that the engine has.
-    TakeEnd,
-    /// Others may have run it, so long ago that nobody knows.
+    /// The local job adopts the replicated outcome.
+    AdoptEnd,
+    /// Another member may have run the job, so long ago that the end record has expired.
     Unknown,
-    /// Another one was first to take it over.
+    /// Another member won the takeover, so the local job is deleted.
     Forget,
 }
 
-/// Decides about a row of this member. `is_taken_over` is one of another member, before it is known who has it; `away` is the
-/// longest time for which others may have thought this member dead.
-pub(super) fn next(found: Found, own: NodeId, is_taken_over: bool, away: Duration) -> Next {
-    match found {
-        Found::Open(holder) if holder == own => Next::Run,
+/// Decides how to reconcile a held job. `is_taken_over` marks an unconfirmed takeover from another member. `downtime`
+/// is the longest that others may have considered this member dead.
+pub(super) fn next(state: RemoteState, own: NodeId, is_taken_over: bool, downtime: Duration) -> Next {
+    match state {
+        RemoteState::Open(holder) if holder == own => Next::Run,
         _ if is_taken_over => Next::Forget,
-        Found::Open(_) => Next::Wait,
-        Found::Ended => Next::TakeEnd,
-        Found::Nothing if away < REMEMBERED => Next::HandInAgain,
-        Found::Nothing => Next::Unknown,
+        RemoteState::Open(_) => Next::Wait,
+        RemoteState::Ended => Next::AdoptEnd,
+        RemoteState::Nothing if downtime < END_RETENTION => Next::Resubmit,
+        RemoteState::Nothing => Next::Unknown,
     }
 }
 
-/// Who gives signs of life, and for how long others have given none.
+/// A failure detector based on the heartbeats in the replica store.
 ///
-/// An engine that was off has lost the signs of all. So nobody counts as gone before the engine has answered without a gap
-/// for the whole time.
+/// An outage of the replica store loses all heartbeats. So a member only counts as gone once the store has been
+/// continuously available for the whole timeout.
 #[derive(Debug)]
-pub(super) struct Roll {
-    /// How long a member is missed that was there.
-    patience: Duration,
-    /// The same for one that this process has never seen: after a power cut, machines start at different speeds.
-    patience_unseen: Duration,
-    /// Since when the engine answers.
+pub(super) struct Liveness {
+    /// How long a previously seen member may be absent.
+    timeout: Duration,
+    /// The timeout for a member that this process has never seen: after a power cut, machines start at different
+    /// speeds.
+    unseen_timeout: Duration,
+    /// Since when the replica store has been continuously available.
     since: Option<Instant>,
     alive: BTreeSet<NodeId>,
     absent: BTreeMap<NodeId, Instant>,
 }
 
-impl Roll {
-    pub(super) fn new(patience: Duration, patience_unseen: Duration) -> Self {
-        Self { patience, patience_unseen, since: None, alive: BTreeSet::new(), absent: BTreeMap::new() }
+impl Liveness {
+    pub(super) fn new(timeout: Duration, unseen_timeout: Duration) -> Self {
+        Self { timeout, unseen_timeout, since: None, alive: BTreeSet::new(), absent: BTreeMap::new() }
     }
 
-    /// The engine has told who is alive.
-    pub(super) fn called(&mut self, alive: BTreeSet<NodeId>, now: Instant) {
+    /// Records the members that currently have a heartbeat.
+    pub(super) fn observe(&mut self, alive: BTreeSet<NodeId>, now: Instant) {
         self.since.get_or_insert(now);
         for gone in self.alive.difference(&alive) {
             self.absent.insert(*gone, now);
@@ -81,30 +81,29 @@ impl Roll {
         self.alive = alive;
     }
 
-    /// The engine did not answer: nobody could give a sign.
-    pub(super) fn missed(&mut self) {
+    /// Resets the timers, because no member can send heartbeats while the replica store is unavailable.
+    pub(super) fn record_outage(&mut self) {
         self.since = None;
         self.absent.clear();
     }
 
-    /// Whether the jobs of a member are to be taken over. One that this process has never seen is gone once it had the time
-    /// to come.
+    /// Whether a member's jobs should be taken over. A member that was never seen is gone after `unseen_timeout`.
     pub(super) fn is_gone(&self, member: NodeId, now: Instant) -> bool {
         !self.alive.contains(&member)
             && match self.absent.get(&member) {
-                Some(since) => *since + self.patience <= now,
-                None => self.misses_unseen(now),
+                Some(since) => *since + self.timeout <= now,
+                None => self.are_unseen_gone(now),
             }
     }
 
-    fn misses_unseen(&self, now: Instant) -> bool {
-        self.since.is_some_and(|since| since + self.patience_unseen <= now)
+    fn are_unseen_gone(&self, now: Instant) -> bool {
+        self.since.is_some_and(|since| since + self.unseen_timeout <= now)
     }
 
-    /// How many are gone: when it grows, there are jobs to look for.
+    /// Returns the number of failed members. An increase means that there are jobs to scan for.
     pub(super) fn gone(&self, now: Instant) -> usize {
-        // All that this process has never seen count as one.
-        usize::from(self.misses_unseen(now))
+        // All members that this process has never seen count as one.
+        usize::from(self.are_unseen_gone(now))
             + self.absent.keys().filter(|member| self.is_gone(**member, now)).count()
     }
 }
@@ -119,31 +118,31 @@ mod tests {
         NodeId::from_bytes([number; 16])
     }
 
-    fn roll() -> Roll {
-        Roll::new(Duration::from_secs(20), Duration::from_secs(60))
+    fn liveness() -> Liveness {
+        Liveness::new(Duration::from_secs(20), Duration::from_secs(60))
     }
 
     #[test]
     fn a_member_that_comes_back_runs_only_what_is_still_its_own() {
         let own = member(1);
-        let next = |found, away| next(found, own, false, away);
-        assert_eq!(next(Found::Open(own), DAY), Next::Run);
-        assert_eq!(next(Found::Open(member(2)), DAY), Next::Wait);
-        assert_eq!(next(Found::Ended, 30 * DAY), Next::TakeEnd);
+        let next = |state, downtime| next(state, own, false, downtime);
+        assert_eq!(next(RemoteState::Open(own), DAY), Next::Run);
+        assert_eq!(next(RemoteState::Open(member(2)), DAY), Next::Wait);
+        assert_eq!(next(RemoteState::Ended, 30 * DAY), Next::AdoptEnd);
     }
 
     #[test]
     fn what_the_engine_lost_is_handed_in_again_unless_it_may_have_forgotten_the_end() {
-        assert_eq!(next(Found::Nothing, member(1), false, 30 * DAY), Next::HandInAgain);
-        assert_eq!(next(Found::Nothing, member(1), false, 36 * DAY), Next::Unknown);
+        assert_eq!(next(RemoteState::Nothing, member(1), false, 30 * DAY), Next::Resubmit);
+        assert_eq!(next(RemoteState::Nothing, member(1), false, 36 * DAY), Next::Unknown);
     }
 
     #[test]
     fn of_several_that_take_a_job_over_one_keeps_it() {
-        let taken = |found| next(found, member(1), true, DAY);
-        assert_eq!(taken(Found::Open(member(1))), Next::Run);
-        for found in [Found::Open(member(2)), Found::Ended, Found::Nothing] {
-            assert_eq!(taken(found), Next::Forget);
+        let taken = |state| next(state, member(1), true, DAY);
+        assert_eq!(taken(RemoteState::Open(member(1))), Next::Run);
+        for state in [RemoteState::Open(member(2)), RemoteState::Ended, RemoteState::Nothing] {
+            assert_eq!(taken(state), Next::Forget);
         }
     }
 
@@ -151,35 +150,35 @@ mod tests {
     fn who_gives_no_sign_for_long_enough_is_gone() {
         let start = tokio::time::Instant::now().into_std();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut roll = roll();
-        roll.called(BTreeSet::from([member(1), member(2)]), start);
-        roll.called(BTreeSet::from([member(1)]), at(60));
-        assert!(!roll.is_gone(member(2), at(79)) && roll.is_gone(member(2), at(80)));
-        assert!(!roll.is_gone(member(1), at(80)));
-        assert_eq!((roll.gone(at(79)), roll.gone(at(80))), (1, 2));
-        roll.called(BTreeSet::from([member(1), member(2)]), at(81));
-        assert!(!roll.is_gone(member(2), at(199)));
+        let mut liveness = liveness();
+        liveness.observe(BTreeSet::from([member(1), member(2)]), start);
+        liveness.observe(BTreeSet::from([member(1)]), at(60));
+        assert!(!liveness.is_gone(member(2), at(79)) && liveness.is_gone(member(2), at(80)));
+        assert!(!liveness.is_gone(member(1), at(80)));
+        assert_eq!((liveness.gone(at(79)), liveness.gone(at(80))), (1, 2));
+        liveness.observe(BTreeSet::from([member(1), member(2)]), at(81));
+        assert!(!liveness.is_gone(member(2), at(199)));
     }
 
     #[test]
     fn a_slow_machine_has_the_whole_time_to_start_after_a_power_cut() {
         let start = tokio::time::Instant::now().into_std();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut roll = roll();
-        roll.called(BTreeSet::from([member(1)]), start);
-        assert!(!roll.is_gone(member(2), at(59)) && roll.is_gone(member(2), at(60)));
-        assert_eq!((roll.gone(at(59)), roll.gone(at(60))), (0, 1));
+        let mut liveness = liveness();
+        liveness.observe(BTreeSet::from([member(1)]), start);
+        assert!(!liveness.is_gone(member(2), at(59)) && liveness.is_gone(member(2), at(60)));
+        assert_eq!((liveness.gone(at(59)), liveness.gone(at(60))), (0, 1));
     }
 
     #[test]
     fn an_engine_that_was_off_has_nobody_taken_for_dead() {
         let start = tokio::time::Instant::now().into_std();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut roll = roll();
-        roll.called(BTreeSet::from([member(1), member(2)]), start);
-        roll.missed();
-        // All signs were lost meanwhile, and the first to come back sees itself alone.
-        roll.called(BTreeSet::from([member(1)]), at(100));
-        assert!(!roll.is_gone(member(2), at(119)) && roll.is_gone(member(2), at(120)));
+        let mut liveness = liveness();
+        liveness.observe(BTreeSet::from([member(1), member(2)]), start);
+        liveness.record_outage();
+        // All heartbeats expired meanwhile, so the first member to reconnect sees only itself.
+        liveness.observe(BTreeSet::from([member(1)]), at(100));
+        assert!(!liveness.is_gone(member(2), at(119)) && liveness.is_gone(member(2), at(120)));
     }
 }

@@ -1,4 +1,4 @@
-//! Members that share an engine, without servers: one that burns, one that comes back, one whose copies are lost.
+//! Tests members that share an in-memory replica store: machine loss, recovery, and lost replicas.
 
 use std::{
     collections::BTreeMap,
@@ -20,59 +20,59 @@ use crate::{
     UnixMs,
 };
 
-/// After so long without a sign of life a member's jobs are taken over.
+/// A member's jobs are taken over after this long without a heartbeat.
 const TAKEOVER: Duration = Duration::from_secs(60);
 
 const HOUR: UnixMs = 3_600_000;
 
 const DAY: UnixMs = 24 * HOUR;
 
-/// Three servers that never fail, unless they are told to.
+/// A fake of three servers, with fault injection.
 #[derive(Default)]
 struct Servers {
     records: Mutex<BTreeMap<String, Record>>,
-    /// How long they keep those that do not stay.
-    lasts: Mutex<BTreeMap<String, Duration>>,
+    /// The remaining TTL of each expiring record.
+    ttls: Mutex<BTreeMap<String, Duration>>,
     latest: AtomicU64,
-    /// Grows when all of them are replaced.
-    made_at: AtomicU64,
-    are_off: AtomicBool,
-    /// The list of members is an old one, from when nobody was there.
-    list_nobody: AtomicBool,
+    /// Incremented when all servers are replaced.
+    epoch: AtomicU64,
+    are_down: AtomicBool,
+    /// Makes the member listing return a stale, empty result.
+    has_stale_list: AtomicBool,
 }
 
 impl Servers {
-    fn answer<T: Send>(
+    fn access<T: Send>(
         &self,
-        answer: impl FnOnce(&mut BTreeMap<String, Record>) -> T,
+        operation: impl FnOnce(&mut BTreeMap<String, Record>) -> T,
     ) -> Result<T, ReplicationError> {
-        if self.are_off.load(Relaxed) {
-            return Err(ReplicationError::Off("they are off".to_owned()));
+        if self.are_down.load(Relaxed) {
+            return Err(ReplicationError::Unavailable("they are off".to_owned()));
         }
-        Ok(answer(&mut self.records.lock().unwrap()))
+        Ok(operation(&mut self.records.lock().unwrap()))
     }
 
-    /// Deletes what begins so: all that servers can lose.
-    fn lose(&self, beginning: &str) {
-        self.records.lock().unwrap().retain(|key, _| !key.starts_with(beginning));
+    /// Simulates data loss by deleting the keys that start with `prefix`.
+    fn lose(&self, prefix: &str) {
+        self.records.lock().unwrap().retain(|key, _| !key.starts_with(prefix));
     }
 
-    /// So much time passes, in which nobody writes.
-    fn pass(&self, time: Duration) {
-        let mut lasts = self.lasts.lock().unwrap();
-        lasts.values_mut().for_each(|left| *left = left.saturating_sub(time));
+    /// Advances the time, which expires records.
+    fn advance(&self, time: Duration) {
+        let mut ttls = self.ttls.lock().unwrap();
+        ttls.values_mut().for_each(|left| *left = left.saturating_sub(time));
         let mut records = self.records.lock().unwrap();
-        records.retain(|key, _| lasts.get(key).is_none_or(|left| !left.is_zero()));
+        records.retain(|key, _| ttls.get(key).is_none_or(|left| !left.is_zero()));
     }
 
-    fn count(&self, beginning: &str) -> usize {
-        self.records.lock().unwrap().keys().filter(|key| key.starts_with(beginning)).count()
+    fn count(&self, prefix: &str) -> usize {
+        self.records.lock().unwrap().keys().filter(|key| key.starts_with(prefix)).count()
     }
 }
 
 impl ReplicaStore for Servers {
     fn read(&self, key: String) -> Reply<'_, Option<Record>> {
-        Box::pin(async move { self.answer(|records| records.get(&key).cloned()) })
+        Box::pin(async move { self.access(|records| records.get(&key).cloned()) })
     }
 
     fn write(
@@ -83,15 +83,15 @@ impl ReplicaStore for Servers {
         keep_for: Option<Duration>,
     ) -> Reply<'_, u64> {
         Box::pin(async move {
-            self.answer(|records| {
+            self.access(|records| {
                 let before = records.get(&key).map_or(0, |record| record.revision);
                 if expected.is_some_and(|expected| expected != before) {
                     return Err(ReplicationError::Conflict);
                 }
-                let mut lasts = self.lasts.lock().unwrap();
+                let mut ttls = self.ttls.lock().unwrap();
                 match keep_for {
-                    Some(keep_for) => lasts.insert(key.clone(), keep_for),
-                    None => lasts.remove(&key),
+                    Some(keep_for) => ttls.insert(key.clone(), keep_for),
+                    None => ttls.remove(&key),
                 };
                 let revision = self.latest.fetch_add(1, Relaxed) + 1;
                 records.insert(key, Record { value, revision });
@@ -100,14 +100,14 @@ impl ReplicaStore for Servers {
         })
     }
 
-    fn remove(&self, words: String) -> Reply<'_, ()> {
+    fn remove(&self, prefix: String) -> Reply<'_, ()> {
         Box::pin(async move {
-            self.answer(|records| records.retain(|key, _| !key.starts_with(&format!("{words}."))))
+            self.access(|records| records.retain(|key, _| !key.starts_with(&format!("{prefix}."))))
         })
     }
 
     fn keys(&self, filter: String) -> Reply<'_, Vec<String>> {
-        let is_old = filter.starts_with("member.") && self.list_nobody.load(Relaxed);
+        let is_old = filter.starts_with("member.") && self.has_stale_list.load(Relaxed);
         let fits = move |key: &String| {
             let (words, wanted): (Vec<_>, Vec<_>) = (key.split('.').collect(), filter.split('.').collect());
             !is_old
@@ -115,20 +115,20 @@ impl ReplicaStore for Servers {
                 && words.iter().zip(wanted).all(|(word, one)| one == "*" || one == *word)
         };
         Box::pin(
-            async move { self.answer(|records| records.keys().filter(|key| fits(key)).cloned().collect()) },
+            async move { self.access(|records| records.keys().filter(|key| fits(key)).cloned().collect()) },
         )
     }
 
-    fn hope(&self) -> Result<(), ReplicationError> {
+    fn check_available(&self) -> Result<(), ReplicationError> {
         Ok(())
     }
 
-    fn made_at(&self) -> Option<i128> {
-        Some(self.made_at.load(Relaxed).into())
+    fn epoch(&self) -> Option<i128> {
+        Some(self.epoch.load(Relaxed).into())
     }
 
     fn status(&self) -> ReplicationStatus {
-        ReplicationStatus { copies: 3, is_up: !self.are_off.load(Relaxed), ..ReplicationStatus::default() }
+        ReplicationStatus { copies: 3, is_up: !self.are_down.load(Relaxed), ..ReplicationStatus::default() }
     }
 }
 
@@ -147,14 +147,14 @@ impl Member {
         Self::at(crate::now(), disk, number, servers)
     }
 
-    /// One that was started at this time.
+    /// Starts a replicating member at the time `now`.
     fn at(now: UnixMs, disk: Arc<tempfile::TempDir>, number: u8, servers: &Arc<Servers>) -> Self {
         let member = Self::without_copies(now, disk, number, servers);
         member.replicator.begin();
         member
     }
 
-    /// One whose settings have named no servers so far.
+    /// Starts a member with replication not yet enabled.
     fn without_copies(now: UnixMs, disk: Arc<tempfile::TempDir>, number: u8, servers: &Arc<Servers>) -> Self {
         let limits = Limits { free_percent: 0, ..Limits::default() };
         let id = NodeId::from_bytes([number; 16]);
@@ -175,14 +175,14 @@ impl Member {
         self.replicator.store().submit(job, now).await.unwrap().id
     }
 
-    /// The process starts again, and asks nobody yet.
-    fn again(self, number: u8, servers: &Arc<Servers>) -> Self {
+    /// Restarts the member, without reconciling its jobs.
+    fn restart(self, number: u8, servers: &Arc<Servers>) -> Self {
         let disk = Arc::clone(&self.disk);
         drop(self);
         Self::on(disk, number, servers)
     }
 
-    /// Runs the next job, and gives what it was to send.
+    /// Runs the next job, and returns its request body.
     async fn run_one(&self) -> Option<Bytes> {
         let now = crate::now();
         let claim = self.replicator.store().claim("press".to_owned(), now, now + 30_000).await.unwrap()?;
@@ -191,7 +191,7 @@ impl Member {
         Some(claim.request.body)
     }
 
-    /// Tells and asks all there is.
+    /// Synchronises until no work is left.
     async fn settle(&self) {
         while self.replicator.settle(&mut None).await.unwrap() {}
     }
@@ -219,14 +219,14 @@ fn job(body: Vec<u8>) -> NewJob {
     NewJob { model: "press".to_owned(), request, ..NewJob::default() }
 }
 
-/// Lets a member be missed for long enough by those who are left.
+/// Removes a member's heartbeat for long enough that the members in `left` take over its jobs.
 async fn lose(servers: &Servers, gone: u8, left: &[&Member]) {
     let start = tokio::time::Instant::now().into_std();
     let mut watches: Vec<_> = left.iter().map(|member| member.replicator.watch()).collect();
     for seconds in [0, 1, 2, 60] {
         for (member, watch) in left.iter().zip(&mut watches) {
-            member.replicator.sign(&mut None, start).await.unwrap();
-            member.replicator.look(watch, start + Duration::from_secs(seconds)).await.unwrap();
+            member.replicator.heartbeat(&mut None, start).await.unwrap();
+            member.replicator.scan(watch, start + Duration::from_secs(seconds)).await.unwrap();
         }
         servers.lose(&format!("member.{}", NodeId::from_bytes([gone; 16])));
     }
@@ -306,20 +306,20 @@ async fn what_the_servers_lost_is_handed_in_again() {
 
 #[tokio::test]
 async fn servers_that_are_all_new_are_given_what_waits() {
-    for were_looked_at in [true, false] {
+    for was_checked in [true, false] {
         let servers = Arc::new(Servers::default());
         let press = Member::new(1, &servers);
         let job = press.submit(vec![1]).await.unwrap();
-        let mut made_at = None;
-        if were_looked_at {
-            press.replicator.notice_new(&mut made_at).await.unwrap();
+        let mut epoch = None;
+        if was_checked {
+            press.replicator.detect_reset(&mut epoch).await.unwrap();
         }
         servers.lose("");
-        servers.made_at.fetch_add(1, Relaxed);
-        press.replicator.notice_new(&mut made_at).await.unwrap();
+        servers.epoch.fetch_add(1, Relaxed);
+        press.replicator.detect_reset(&mut epoch).await.unwrap();
         press.settle().await;
         press.settle().await;
-        assert_eq!(servers.count(&format!("open.{}", job.id)), 1, "{were_looked_at}");
+        assert_eq!(servers.count(&format!("open.{}", job.id)), 1, "{was_checked}");
         assert!(press.run_one().await.is_some());
     }
 }
@@ -329,12 +329,12 @@ async fn without_servers_nothing_is_taken_and_what_runs_goes_on() {
     let servers = Arc::new(Servers::default());
     let press = Member::new(1, &servers);
     let job = press.submit(vec![1]).await.unwrap();
-    servers.are_off.store(true, Relaxed);
+    servers.are_down.store(true, Relaxed);
     assert!(matches!(press.submit(vec![2]).await, Err(StoreError::Unavailable(_))));
     assert_eq!(press.run_one().await, Some(vec![1].into()));
     assert_eq!(press.run_one().await, None);
 
-    servers.are_off.store(false, Relaxed);
+    servers.are_down.store(false, Relaxed);
     press.settle().await;
     assert_eq!((servers.count("open."), servers.count(&format!("end.{}", job.id))), (0, 1));
 }
@@ -380,7 +380,7 @@ async fn an_end_that_cannot_be_told_holds_up_no_other_job() {
     for file in std::fs::read_dir(press.disk.path().join("payloads")).unwrap() {
         std::fs::remove_file(file.unwrap().path()).unwrap();
     }
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     press.replicator.hold().await.unwrap();
     assert_eq!(press.run_one().await, None);
     assert!(press.replicator.settle(&mut None).await.is_err());
@@ -401,7 +401,7 @@ async fn what_ended_elsewhere_is_not_ended_by_the_clock_of_a_member_that_comes_b
     while weld.run_one().await.is_some() {}
     weld.settle().await;
 
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     press.replicator.hold().await.unwrap();
     let next = press.replicator.store().tidy(now + 2 * HOUR).await.unwrap();
     assert!(next.is_none_or(|next| next > now + 2 * HOUR), "what is held is not due");
@@ -420,7 +420,7 @@ async fn a_job_waits_for_its_time_also_where_the_settings_name_no_servers_any_mo
     let press = Member::new(1, &servers);
     press.submit_for_later().await;
     press.replicator.hold().await.unwrap();
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     assert_eq!(press.run_one().await, None);
 }
 
@@ -432,7 +432,7 @@ async fn a_member_that_comes_back_knows_who_runs_its_jobs() {
     let job = press.replicator.store().get(id).await.unwrap().unwrap();
     assert_eq!(press.replicator.holder(&job).await, None);
     lose(&servers, 1, &[&weld]).await;
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     press.replicator.hold().await.unwrap();
     let job = press.replicator.store().get(id).await.unwrap().unwrap();
     assert_eq!(press.replicator.holder(&job).await, Some(NodeId::from_bytes([2; 16])));
@@ -450,7 +450,7 @@ async fn a_job_that_failed_elsewhere_and_was_run_again_is_taken_over_once_more()
     weld.replicator.store().end(claim.ticket, failed, now).await.unwrap();
     weld.settle().await;
 
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     press.replicator.hold().await.unwrap();
     press.settle().await;
     let again = press.replicator.store().retry(job.id, now).await.unwrap().unwrap();
@@ -503,17 +503,17 @@ async fn a_member_that_comes_back_while_its_jobs_are_taken_over_keeps_the_others
     let [press, weld] = [1, 2].map(|number| Member::new(number, &servers));
     press.submit(vec![1]).await.unwrap();
     let start = tokio::time::Instant::now().into_std();
-    press.replicator.sign(&mut None, start).await.unwrap();
-    servers.list_nobody.store(true, Relaxed);
+    press.replicator.heartbeat(&mut None, start).await.unwrap();
+    servers.has_stale_list.store(true, Relaxed);
     let mut watch = weld.replicator.watch();
     for seconds in [0, 60] {
-        weld.replicator.look(&mut watch, start + Duration::from_secs(seconds)).await.unwrap();
+        weld.replicator.scan(&mut watch, start + Duration::from_secs(seconds)).await.unwrap();
     }
     assert_eq!(weld.run_one().await, None);
 
-    // When it is gone for good, they are found.
+    // Once the member is really gone, the next scan takes over its job.
     servers.lose("member.");
-    weld.replicator.look(&mut watch, start + Duration::from_secs(2 * 3600)).await.unwrap();
+    weld.replicator.scan(&mut watch, start + Duration::from_secs(2 * 3600)).await.unwrap();
     assert_eq!(weld.run_one().await, Some(vec![1].into()));
 }
 
@@ -528,8 +528,8 @@ async fn what_was_taken_before_there_were_servers_is_copied_once_there_are() {
     assert!(!press.replicator.store().was_copied());
 
     press.replicator.begin();
-    assert_eq!(press.replicator.store().put_older(9).await.unwrap(), 1, "one has ended");
-    assert_eq!(press.replicator.store().put_older(9).await.unwrap(), 0);
+    assert_eq!(press.replicator.store().backfill(9).await.unwrap(), 1, "one has ended");
+    assert_eq!(press.replicator.store().backfill(9).await.unwrap(), 0);
     press.settle().await;
     assert_eq!(press.submit(vec![3]).await.unwrap().copies, 3);
 
@@ -546,10 +546,10 @@ async fn a_job_that_is_being_taken_when_copying_begins_is_copied() {
     let servers = Arc::new(Servers::default());
     let disk = Arc::new(tempfile::tempdir().unwrap());
     let press = Member::without_copies(crate::now(), disk, 1, &servers);
-    // Its body takes a while to write.
+    // The large body takes a while to write.
     let mut taken = Box::pin(press.submit(vec![1; 1_300_000]));
     assert!((&mut taken).now_or_never().is_none());
-    press.replicator.begin_late().await.unwrap();
+    press.replicator.backfill_step().await.unwrap();
     let job = taken.await.unwrap();
     press.settle().await;
     assert_eq!(servers.count(&format!("open.{}.head", job.id)), 1);
@@ -562,10 +562,10 @@ async fn jobs_that_earlier_servers_had_are_given_to_new_ones() {
     let job = press.submit(vec![1]).await.unwrap();
     let disk = Arc::clone(&press.disk);
     drop(press);
-    // Meanwhile the settings named none.
+    // Replication was disabled in between.
     let press = Member::without_copies(crate::now(), disk, 1, &servers);
     assert!(press.replicator.store().was_copied());
-    press.replicator.begin_late().await.unwrap();
+    press.replicator.backfill_step().await.unwrap();
     press.settle().await;
     press.settle().await;
     assert_eq!(servers.count(&format!("open.{}", job.id)), 1);
@@ -577,8 +577,8 @@ async fn what_waits_for_the_servers_runs_once_there_are_to_be_none() {
     let servers = Arc::new(Servers::default());
     let press = Member::new(1, &servers);
     press.submit(vec![1]).await.unwrap();
-    let press = press.again(1, &servers);
-    servers.are_off.store(true, Relaxed);
+    let press = press.restart(1, &servers);
+    servers.are_down.store(true, Relaxed);
     press.replicator.hold().await.unwrap();
     assert_eq!(press.run_one().await, None);
     press.replicator.let_go();
@@ -607,7 +607,7 @@ async fn a_member_that_was_off_for_a_month_or_more_runs_nothing_twice() {
         lose(&servers, 1, &[&weld]).await;
         assert!(weld.run_one().await.is_some() && weld.run_one().await.is_some());
         weld.settle().await;
-        servers.pass(Duration::from_millis(days * DAY));
+        servers.advance(Duration::from_millis(days * DAY));
 
         let press = Member::on(disk, 1, &servers);
         press.replicator.hold().await.unwrap();
@@ -630,10 +630,10 @@ async fn a_member_whose_store_was_damaged_takes_its_jobs_back_also_after_a_furth
     let disk = Arc::clone(&press.disk);
     drop(press);
     std::fs::write(disk.path().join("jobs.db"), "no database").unwrap();
-    // It takes something before the servers answer, and ends again.
+    // The member accepts a job before the servers respond, and restarts.
     let press = Member::on(Arc::clone(&disk), 1, &servers);
     press.submit(vec![2]).await.unwrap();
-    let press = press.again(1, &servers);
+    let press = press.restart(1, &servers);
     lose(&servers, 9, &[&press]).await;
     assert_eq!(press.state(lost).await, Some((Status::Waiting, None)));
     assert_eq!((press.run_one().await, press.run_one().await), (Some(vec![2].into()), Some(vec![1].into())));
@@ -650,12 +650,12 @@ async fn what_has_expired_while_the_servers_were_off_is_forgotten_there() {
     let claim = store.claim("press".to_owned(), then, then + 30_000).await.unwrap().unwrap();
     let answer = Answer { status: 200, headers: Vec::new(), body: vec![1].into() };
     store.end(claim.ticket, Ended::Succeeded(answer), then).await.unwrap();
-    // Its result is kept for a day.
+    // The result is kept for a day.
     store.tidy(now).await.unwrap();
     assert_eq!(servers.count("open."), 1);
     press
         .replicator
-        .look(&mut press.replicator.watch(), tokio::time::Instant::now().into_std())
+        .scan(&mut press.replicator.watch(), tokio::time::Instant::now().into_std())
         .await
         .unwrap();
     assert_eq!(servers.count("open."), 0);

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use crate::{UnixMs, Work, job::rank};
 
-/// Most models that are remembered. Beyond it, those without waiting jobs are forgotten.
+/// The maximum number of tracked models. Beyond it, those without waiting jobs are evicted.
 const MODELS_MAX: usize = 4096;
 
-/// How often a model finds no room while no job runs on its nodes, before live requests are taken to be the cause.
+/// How often a model may find no capacity while no job runs on its nodes, before live requests are assumed to be the
+/// cause.
 const MISSES_MAX: u32 = 3;
 
-/// How long such a model then holds back no others: waiting for it would only leave sessions idle.
+/// How long a model reserves no nodes after [`MISSES_MAX`] misses, since waiting for it would only leave sessions idle.
 const OVERTAKEN_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub(super) struct Turns {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
-    /// The number of its latest start.
+    /// The sequence number of the model's latest start.
     last_start: u64,
     misses: u32,
     overtaken_until: UnixMs,
@@ -67,7 +68,7 @@ impl Turns {
         self.models.insert(model.to_owned(), Turn { last_start: self.starts, ..Turn::default() });
     }
 
-    /// Returns the nodes that are kept for a model without room. A model that needs fewer free sessions, or has more
+    /// Returns the nodes to reserve for a model without capacity. A model that needs fewer free sessions, or has more
     /// nodes, would otherwise take each session before there are enough for this one.
     fn reserve(&mut self, model: &str, nodes: u64, in_use: u64, now: UnixMs) -> u64 {
         let turn = self.models.entry(model.to_owned()).or_default();
@@ -94,7 +95,7 @@ mod tests {
 
     const NOW: UnixMs = 1;
 
-    /// Each model with its room and its nodes.
+    /// Each model with its capacity and its nodes.
     struct Fixture(&'static [(&'static str, usize, u64)]);
 
     impl Work for Fixture {

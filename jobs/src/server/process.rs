@@ -1,4 +1,4 @@
-//! The process of a server: its start, its ports, its end.
+//! Starts and stops the server process, and discovers its ports.
 
 use std::{
     fmt,
@@ -23,66 +23,67 @@ use super::{
     settings::{LOG, server_settings},
 };
 
-/// Starts a program that the system kills when its parent ends. It is part of util-linux.
+/// The util-linux tool that launches a program with a parent-death signal.
 const LAUNCHER: &str = "setpriv";
 
 /// The settings with the secret, in the server's directory.
 const SETTINGS: &str = "server.conf";
 
-/// What the server says before it has opened its log, or when it crashes.
+/// The server's stderr, which it writes to before opening its log, or when it crashes.
 const ERRORS: &str = "server.err";
 
 /// Locked for as long as a server uses the directory.
 const LOCK: &str = "server.lock";
 
-/// How often is looked whether another server has ended, or whether this one serves; and how often when it does not soon.
+/// The polling interval for the directory lock, the ports and the exit. Polling for ports slows down after
+/// [`FAST_POLL_PERIOD`].
 const POLL: Duration = Duration::from_millis(20);
-const LATER_POLL: Duration = Duration::from_millis(200);
-const SOON: Duration = Duration::from_secs(1);
+const SLOW_POLL: Duration = Duration::from_millis(200);
+const FAST_POLL_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long the server that ran before may take to end: what a killed one holds, the system gives back at once.
+/// How long to wait for the previous server to exit. A killed process releases its lock at once.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(30);
 
-/// How long a start may take: the server reads all that it has stored before it serves.
+/// The startup timeout. The server reads all of its stored data before it serves.
 const START_MAX: Duration = Duration::from_secs(600);
 
-/// How long a server may take to end when it is told to, before it is killed.
-const END_MAX: Duration = Duration::from_secs(10);
+/// The grace period between SIGTERM and SIGKILL.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How the server's log says that it gives up telling its ports.
+/// The log message with which the server gives up writing its ports file.
 const NO_PORTS: &str = "Unable to resolve the ports";
 
-/// What is read of a log to find the reason of an end, and how much of it is told.
+/// How much of a log's tail is searched for the exit reason, and how much of the reason is reported.
 const LOG_BYTES_MAX: u64 = 16 << 10;
 const REASON_CHARS_MAX: usize = 300;
 
 /// Why a server does not run.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EndReason {
-    /// Its directory or a file there. Another try can help.
+    /// The directory or a file in it cannot be written. A retry may succeed.
     #[error("{path} cannot be written: {source}", path = .path.display())]
     Directory { path: PathBuf, source: io::Error },
-    /// Another one has the directory. Another try can help.
+    /// Another server holds the directory's lock. A retry may succeed.
     #[error("another nats-server still uses {path}: stop it", path = .path.display())]
     InUse { path: PathBuf },
     /// The launcher is missing.
     #[error("nats-server cannot be started without the program {LAUNCHER}: install util-linux")]
     NoLauncher,
-    /// The system does not start it.
+    /// The process cannot be spawned.
     #[error("nats-server cannot be started: {0}")]
     NotStarted(io::Error),
-    /// It ran, but had no time to write down its ports, and never does later.
+    /// The server timed out before writing its ports file, and will not try again.
     #[error("nats-server took too long to open its ports: this machine is busy")]
     NoPorts,
-    /// It ran and says nothing of its ports.
+    /// The server did not report its ports within [`START_MAX`].
     #[error("nats-server did not serve within {} s", START_MAX.as_secs())]
-    Late,
-    /// It ended by itself.
-    #[error("nats-server ended ({status}): {said}")]
-    Ended { status: EndStatus, said: String },
+    StartTimeout,
+    /// The server exited on its own.
+    #[error("nats-server ended ({status}): {detail}")]
+    Ended { status: EndStatus, detail: String },
 }
 
-/// How it ended, in a few words.
+/// An exit status, if known, for display.
 #[derive(Debug)]
 pub(super) struct EndStatus(Option<ExitStatus>);
 
@@ -95,9 +96,9 @@ impl fmt::Display for EndStatus {
     }
 }
 
-/// A server that ends with this value.
+/// A server process, which is stopped on drop.
 pub(super) struct ServerProcess {
-    /// `None` only once it has been handed over to be ended.
+    /// `None` only during drop.
     child: Option<Child>,
     pid: u32,
     directory: PathBuf,
@@ -107,9 +108,9 @@ pub(super) struct ServerProcess {
 impl ServerProcess {
     /// Writes the settings and starts the program, as soon as no other server uses the directory.
     pub(super) async fn start(config: &ServerConfig) -> Result<Self, EndReason> {
-        let files = Files::prepared(config.clone()).await?;
+        let files = Files::prepare_on_thread(config.clone()).await?;
         let mut command = command(config).map_err(EndReason::NotStarted)?;
-        // The system keeps the lock until the last process that has the file ends: so it is the server's own.
+        // The lock lasts until the last process closes the file, so passing it as stdin ties it to the server.
         command.stdin(files.lock).stdout(Stdio::null()).stderr(files.errors);
         let child = command.spawn().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => EndReason::NoLauncher,
@@ -124,42 +125,42 @@ impl ServerProcess {
         })
     }
 
-    /// Waits until it serves.
+    /// Waits until the server listens, and returns its ports.
     pub(super) async fn ports(&mut self) -> Result<ServerPorts, EndReason> {
         let started = Instant::now();
         while started.elapsed() < START_MAX {
-            if let Some(ports) = told_ports(&self.directory, self.pid, self.has_routes)? {
+            if let Some(ports) = reported_ports(&self.directory, self.pid, self.has_routes)? {
                 return Ok(ports);
             }
-            let pause = if started.elapsed() < SOON { POLL } else { LATER_POLL };
-            if let Ok(reason) = timeout(pause, self.ended()).await {
+            let pause = if started.elapsed() < FAST_POLL_PERIOD { POLL } else { SLOW_POLL };
+            if let Ok(reason) = timeout(pause, self.wait()).await {
                 return Err(reason);
             }
         }
-        Err(EndReason::Late)
+        Err(EndReason::StartTimeout)
     }
 
-    /// Waits until it ends by itself.
-    pub(super) async fn ended(&mut self) -> EndReason {
+    /// Waits for the server to exit.
+    pub(super) async fn wait(&mut self) -> EndReason {
         let status = match &mut self.child {
             Some(child) => child.wait().await.ok(),
             None => None,
         };
-        EndReason::Ended { status: EndStatus(status), said: last_words(&self.directory, self.pid) }
+        EndReason::Ended { status: EndStatus(status), detail: last_error(&self.directory, self.pid) }
     }
 
-    /// Tells it to end, and kills it when it does not.
-    pub(super) async fn end(mut self) {
-        self.tell_to_end();
+    /// Sends SIGTERM, and kills the server if it does not exit in time.
+    pub(super) async fn stop(mut self) {
+        self.terminate();
         if let Some(child) = &mut self.child
-            && timeout(END_MAX, child.wait()).await.is_err()
+            && timeout(STOP_TIMEOUT, child.wait()).await.is_err()
         {
             let _ended_meanwhile = child.kill().await;
         }
     }
 
-    /// Nothing happens when it has ended: its number may be another process's by now.
-    fn tell_to_end(&self) {
+    /// Sends SIGTERM, unless the server was already reaped: its pid may have been reused.
+    fn terminate(&self) {
         let running = self.child.as_ref().and_then(Child::id);
         if let Some(pid) = running.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
             let _ended_meanwhile = kill_process(pid, Signal::TERM);
@@ -169,13 +170,13 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        self.tell_to_end();
+        self.terminate();
         let Some(mut child) = self.child.take().filter(|child| child.id().is_some()) else { return };
-        // Nobody waits here for seconds. Where there is no thread to be had, the server has been told at least.
+        // Drop must not block for seconds. If no thread can be spawned, the server has at least received SIGTERM.
         let _not_watched = thread::Builder::new().name("lineside-end".to_owned()).spawn(move || {
-            let told = Instant::now();
+            let signalled_at = Instant::now();
             while let Ok(None) = child.try_wait() {
-                if END_MAX <= told.elapsed() {
+                if STOP_TIMEOUT <= signalled_at.elapsed() {
                     let _ended_meanwhile = child.start_kill();
                     return;
                 }
@@ -185,35 +186,35 @@ impl Drop for ServerProcess {
     }
 }
 
-/// What starts the program in its directory, without what it reads and writes.
+/// Builds the server's command, without its standard streams.
 fn command(config: &ServerConfig) -> io::Result<Command> {
     let mut command = Command::new(LAUNCHER);
     command.args(["--pdeathsig", "KILL", "--"]).arg(std::path::absolute(&config.program)?);
     command.args(["-c", SETTINGS]).current_dir(&config.directory);
-    // A key pressed at the member's terminal is for the member, which ends the server in its turn.
+    // Ctrl-C at the terminal should reach only the member, which then stops the server.
     command.process_group(0);
-    // Among them are secrets.
+    // Lineside's variables may contain secrets.
     let ours = std::env::vars_os().map(|(name, _)| name);
     for name in ours.filter(|name| name.as_encoded_bytes().starts_with(b"LINESIDE")) {
         command.env_remove(name);
     }
-    // What it might say there would be taken for the member's own words.
+    // systemd would attribute the server's notifications to the member.
     for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
         command.env_remove(name);
     }
     Ok(command)
 }
 
-/// What a server reads and writes from its start.
+/// The files that the server process inherits.
 struct Files {
     lock: File,
     errors: File,
 }
 
 impl Files {
-    /// Those that [`prepare`](Self::prepare) makes, on a thread that may wait for the disk: the one that runs servers also
-    /// serves calls.
-    async fn prepared(config: ServerConfig) -> Result<Self, EndReason> {
+    /// Runs [`prepare`](Self::prepare) on a separate thread, because it blocks and the calling thread also serves
+    /// calls.
+    async fn prepare_on_thread(config: ServerConfig) -> Result<Self, EndReason> {
         let (done, files) = oneshot::channel();
         let body = move || drop(done.send(Self::prepare(&config)));
         thread::Builder::new()
@@ -223,7 +224,7 @@ impl Files {
         files.await.unwrap_or_else(|_| Err(EndReason::NotStarted(io::Error::other("internal error"))))
     }
 
-    /// Makes them, and the settings, as soon as no other server uses the directory.
+    /// Waits for the directory's lock, writes the configuration, and opens the files.
     fn prepare(config: &ServerConfig) -> Result<Self, EndReason> {
         let directory = &config.directory;
         let cannot_write = |source| EndReason::Directory { path: directory.clone(), source };
@@ -256,27 +257,27 @@ fn lock(directory: &Path) -> Result<File, EndReason> {
     }
 }
 
-/// The file in which a server says on which ports it serves; its name begins with the program's.
+/// Lists the files in which servers report their ports. Their names start with the executable's name.
 fn port_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "ports")).collect())
 }
 
-/// Removes what a killed server has left.
+/// Removes the ports files that a killed server left behind.
 fn remove_port_files(directory: &Path) -> io::Result<()> {
     port_files(directory)?.iter().try_for_each(fs::remove_file)
 }
 
-/// The ports that a server has told; `None` as long as it has not.
-fn told_ports(directory: &Path, pid: u32, has_routes: bool) -> Result<Option<ServerPorts>, EndReason> {
+/// Returns the server's ports, or `None` if it has not reported them yet.
+fn reported_ports(directory: &Path, pid: u32, has_routes: bool) -> Result<Option<ServerPorts>, EndReason> {
     let ports = read_ports(directory, pid, has_routes);
-    if ports.is_none() && last_words(directory, pid).starts_with(NO_PORTS) {
+    if ports.is_none() && last_error(directory, pid).starts_with(NO_PORTS) {
         return Err(EndReason::NoPorts);
     }
     Ok(ports)
 }
 
-/// The same from its file; `None` also where that is not written to the end.
+/// Parses the server's ports file; `None` if it is missing or incomplete.
 fn read_ports(directory: &Path, pid: u32, has_routes: bool) -> Option<ServerPorts> {
     /// Addresses such as `nats://127.0.0.1:4222`.
     #[derive(Deserialize)]
@@ -294,21 +295,21 @@ fn read_ports(directory: &Path, pid: u32, has_routes: bool) -> Option<ServerPort
     Some(ServerPorts { clients: port(&addresses.nats)?, routes })
 }
 
-/// What the server said of its end: the last error in its log, or what it said outside of it.
-fn last_words(directory: &Path, pid: u32) -> String {
-    let log = read_end(&directory.join(LOG)).unwrap_or_default();
+/// Returns the first line of the server's stderr, or else the last error in its log.
+fn last_error(directory: &Path, pid: u32) -> String {
+    let log = read_tail(&directory.join(LOG)).unwrap_or_default();
     let own = format!("[{pid}] ");
     let mut errors_in_log = log.lines().filter(|line| line.starts_with(&own)).filter_map(|line| {
         let (_, message) = line.split_once("[FTL] ").or_else(|| line.split_once("[ERR] "))?;
         Some(message)
     });
-    let errors = read_end(&directory.join(ERRORS)).unwrap_or_default();
-    let outside = errors.lines().map(str::trim).find(|line| !line.is_empty());
-    let said = outside.or_else(|| errors_in_log.next_back()).unwrap_or("no reason given");
-    said.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
+    let errors = read_tail(&directory.join(ERRORS)).unwrap_or_default();
+    let stderr_line = errors.lines().map(str::trim).find(|line| !line.is_empty());
+    let detail = stderr_line.or_else(|| errors_in_log.next_back()).unwrap_or("no reason given");
+    detail.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
-fn read_end(path: &Path) -> io::Result<String> {
+fn read_tail(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let bytes = file.metadata()?.len();
     file.seek(SeekFrom::Start(bytes.saturating_sub(LOG_BYTES_MAX)))?;

@@ -1,22 +1,23 @@
-//! The text of a server's settings file.
+//! Generates the server's configuration file.
 
 use std::fmt::Write as _;
 
 use super::ServerConfig;
 
-/// Who clients and other servers say that they are.
+/// The user name of clients and other servers.
 pub(super) const USER: &str = "lineside";
 
 /// The log, in the server's directory.
 pub(super) const LOG: &str = "server.log";
 
-/// Where the others are told that a server is. They reach it by their own `routes`: on their machines, its real address is
-/// somebody else's, who would be told the secret. Nothing is asked or dialled for a name with an empty part.
+/// A deliberately invalid address to advertise. Other servers connect through their own `routes`: on their machines,
+/// the real loopback address belongs to another process, which would receive the secret. A name with an empty label is
+/// never resolved or dialled.
 const NO_ADDRESS: &str = "by..tunnel:1";
 
-/// The settings of a server that runs in its directory: so no path is in them.
+/// Returns the configuration. Its paths are relative, since the server runs in its own directory.
 ///
-/// The ports are the system's choice.
+/// The operating system assigns the ports.
 pub(super) fn server_settings(config: &ServerConfig) -> String {
     let secret = quoted(&config.secret);
     let access = format!("authorization {{ user: {USER}, password: {secret}, timeout: 10 }}");
@@ -51,12 +52,11 @@ pub(super) fn server_settings(config: &ServerConfig) -> String {
     text
 }
 
-/// A text as a value, whatever is in it.
+/// Quotes and escapes arbitrary text as a configuration value.
 fn quoted(text: &str) -> String {
     format!("\"{}\"", escaped(text, "\\x"))
 }
 
-/// A text as a part of an address.
 fn percent_encoded(text: &str) -> String {
     escaped(text, "%")
 }

@@ -1,4 +1,4 @@
-//! Servers that really run.
+//! Tests with real `nats-server` processes.
 
 use std::{
     fs::{self, File},
@@ -22,10 +22,10 @@ use super::{ServerConfig, ServerPorts, find_server_program, run_server, settings
 /// Set for the process that [`a_server_ends_with_its_member`] kills: the directory of its server.
 const MEMBER: &str = "LINESIDE_TEST_SERVER_DIRECTORY";
 
-/// Odd on purpose: it goes into the settings file and into addresses.
+/// Contains special characters, to test escaping in the configuration file and in URLs.
 const SECRET: &str = "a \"b\" }\n#é$x";
 
-/// A member with a server, or with none.
+/// A member that can run a server.
 struct Member {
     program: PathBuf,
     home: tempfile::TempDir,
@@ -49,7 +49,7 @@ impl Member {
         watched
     }
 
-    /// The process id of its server, which is in the name of the file with its ports.
+    /// Reads the server's pid from the name of its ports file.
     fn pid(&self) -> Pid {
         let names = fs::read_dir(self.directory()).unwrap().map(|entry| entry.unwrap().file_name());
         let name = names.filter_map(|name| name.into_string().ok()).find(|name| name.ends_with(".ports"));
@@ -74,7 +74,7 @@ async fn connect(ports: ServerPorts, secret: &str) -> Result<async_nats::Client,
 }
 
 /// Waits until no server uses the directory.
-async fn is_free(directory: &Path) {
+async fn wait_until_free(directory: &Path) {
     let lock = File::open(directory.join("server.lock")).unwrap();
     eventually("the server ends", async || lock.try_lock().is_ok()).await;
 }
@@ -93,7 +93,7 @@ async fn a_server_takes_who_knows_the_secret_and_nobody_else() {
     lineside_disk::check_secret(&settings).expect("only its owner can read the secret");
 }
 
-/// A port that leads to the routes of a server, once it has said on which port they are.
+/// Returns a port that forwards to a server's route port, once that is known.
 async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerPorts, String>>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -158,16 +158,16 @@ async fn a_server_ends_when_nobody_watches_it_or_when_it_is_dropped() {
     ports(&mut state).await;
     drop(state);
     timeout(PATIENCE, member.tasks.join_next()).await.expect("it returns in time");
-    is_free(&member.directory()).await;
+    wait_until_free(&member.directory()).await;
 
-    // The next one in the same directory waits for the one before.
+    // A new server in the same directory waits for its predecessor.
     let mut state = member.run();
     ports(&mut state).await;
     member.tasks.abort_all();
     let mut next = member.run();
     ports(&mut next).await;
     member.tasks.shutdown().await;
-    is_free(&member.directory()).await;
+    wait_until_free(&member.directory()).await;
 }
 
 #[tokio::test]
@@ -204,5 +204,5 @@ async fn a_server_ends_with_its_member() {
     };
     eventually("the server has ports", async || has_ports()).await;
     process.kill().await.unwrap();
-    is_free(&member.directory()).await;
+    wait_until_free(&member.directory()).await;
 }

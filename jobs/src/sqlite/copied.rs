@@ -1,37 +1,37 @@
-//! What the replicator of copies does with the jobs of a store.
+//! The store operations that the replicator uses.
 
 use std::{sync::Arc, time::Duration};
 
 use lineside_wire::NodeId;
 
-use super::{Copied, CopyState, Payload, SqliteStore, Table, worker::Keep};
+use super::{Copied, CopyState, Payload, SqliteStore, Table, worker::Durability};
 use crate::{
     Answer, Job, JobId, JobStore as _, NewJob, StoreError, UnixMs,
     replication::{Copies, End},
 };
 
 impl SqliteStore {
-    /// Copies jobs to an engine from now on. The first one stays.
+    /// Starts replicating new jobs. Only the first call has an effect.
     pub(crate) fn copy_to(&self, copies: &Arc<Copies>) {
         self.copies.get_or_init(|| Arc::clone(copies));
     }
 
-    /// Whether new jobs are copied.
+    /// Whether new jobs are replicated.
     pub(crate) fn is_copied(&self) -> bool {
         self.copies.get().is_some()
     }
 
-    /// Has the engine given some jobs that were taken before there was one. Gives how many.
-    pub(crate) async fn put_older(&self, count: u32) -> Result<usize, StoreError> {
-        self.table.ask(Keep::OverCrash, move |table| table.put_older(count)).await
+    /// Queues up to `count` jobs from before replication was enabled. Returns their number.
+    pub(crate) async fn backfill(&self, count: u32) -> Result<usize, StoreError> {
+        self.table.call(Durability::Crash, move |table| table.backfill(count)).await
     }
 
-    /// Lets all jobs run that wait for what the engine says of them.
-    pub(crate) async fn let_run(&self, now: UnixMs) -> Result<(), StoreError> {
-        self.table.ask(Keep::OverCrash, move |table| table.let_run(now)).await
+    /// Releases all jobs that are held for reconciliation.
+    pub(crate) async fn release_held(&self, now: UnixMs) -> Result<(), StoreError> {
+        self.table.call(Durability::Crash, move |table| table.release_held(now)).await
     }
 
-    /// Whether an engine had any of its jobs when it was opened.
+    /// Whether the store contained replicated jobs when it was opened.
     #[must_use]
     pub const fn was_copied(&self) -> bool {
         self.was_copied
@@ -45,23 +45,23 @@ impl SqliteStore {
         self.results_for
     }
 
-    /// When its file was begun: what it took before was in one that was damaged.
-    pub(crate) const fn begun_at(&self) -> UnixMs {
-        self.begun_at
+    /// When the database file was created. Older jobs were in a file that was damaged.
+    pub(crate) const fn file_created_at(&self) -> UnixMs {
+        self.file_created_at
     }
 
-    /// When anything happened here before this process.
+    /// The time of the last activity before this process.
     pub(crate) const fn seen_at(&self) -> UnixMs {
         self.seen_at
     }
 
-    /// When this process opened it.
+    /// When this process opened the store.
     pub(crate) const fn opened_at(&self) -> UnixMs {
         self.opened_at
     }
 
-    /// Takes a job once the engine has it. The engine comes first: what this store has may run at once, and what is refused
-    /// must not.
+    /// Replicates a job, then stores it locally. The order matters: a stored job may start at once, and a rejected job
+    /// must never run.
     pub(super) async fn submit_copied(
         &self,
         copies: &Copies,
@@ -69,47 +69,48 @@ impl SqliteStore {
         job: NewJob,
         now: UnixMs,
     ) -> Result<Job, StoreError> {
-        // The parts of a batch are of use with its document alone, which is on this disk.
+        // A batch's jobs are useless without its document, which exists only on this disk.
         let mut is_copied = job.part_of.is_none();
         if is_copied && job.idempotency_key.is_some() {
-            let named = job.clone();
-            is_copied = !self.reader.ask(Keep::OverCrash, move |table| table.is_named(&named)).await?;
+            let keyed = job.clone();
+            is_copied =
+                !self.reader.call(Durability::Crash, move |table| table.has_duplicate_key(&keyed)).await?;
         }
         if !is_copied {
             return self.insert(id, job, None, now).await;
         }
-        let handed_in = copies.hand_in(id, &job, now).await?;
-        let copied = handed_in.as_ref().map_or(Copied::LATER, |handed_in| Copied {
+        let guard = copies.replicate(id, &job, now).await?;
+        let copied = guard.as_ref().map_or(Copied::LATER, |guard| Copied {
             copy: CopyState::Open,
-            copies: handed_in.count,
+            copies: guard.count,
             known_as: None,
         });
-        let taken = self.insert(id, job, Some(copied), now).await?;
-        if let Some(handed_in) = handed_in
-            && taken.id == id
+        let stored = self.insert(id, job, Some(copied), now).await?;
+        if let Some(guard) = guard
+            && stored.id == id
         {
-            handed_in.keep();
+            guard.keep();
         }
-        Ok(taken)
+        Ok(stored)
     }
 
-    /// Whether a body is so long that it is in a file of its own.
+    /// Whether a body is large enough to be stored in its own file.
     pub(crate) async fn is_long(&self, id: JobId, payload: Payload) -> Result<bool, StoreError> {
-        self.reader.ask(Keep::OverCrash, move |table| table.is_in_file(id, payload)).await
+        self.reader.call(Durability::Crash, move |table| table.is_in_file(id, payload)).await
     }
 
-    /// Has the engine asked about all that it has, and holds these jobs until then.
-    pub(crate) async fn ask_all(&self) -> Result<(), StoreError> {
-        self.table.ask(Keep::OverCrash, Table::ask_all).await
+    /// Holds all unfinished replicated jobs until they are reconciled with the replica store.
+    pub(crate) async fn hold_all(&self) -> Result<(), StoreError> {
+        self.table.call(Durability::Crash, Table::hold_all).await
     }
 
     pub(crate) async fn copied(
         &self,
         copy: CopyState,
-        behind: Option<u64>,
+        after: Option<u64>,
         count: u32,
     ) -> Result<Vec<Job>, StoreError> {
-        self.reader.ask(Keep::OverCrash, move |table| table.copied(copy, behind, count)).await
+        self.reader.call(Durability::Crash, move |table| table.copied(copy, after, count)).await
     }
 
     pub(crate) async fn set_copy(
@@ -120,10 +121,10 @@ impl SqliteStore {
         now: UnixMs,
     ) -> Result<(), StoreError> {
         let set = move |table: &mut Table| table.set_copy(id, from, to, copies, now);
-        self.table.ask(Keep::OverCrash, set).await
+        self.table.call(Durability::Crash, set).await
     }
 
-    pub(crate) async fn take_end(
+    pub(crate) async fn adopt_end(
         &self,
         id: JobId,
         end: End,
@@ -138,36 +139,36 @@ impl SqliteStore {
             }
             None => None,
         };
-        let take = move |table: &mut Table| table.take_end(id, &end, answer, now);
-        let files = self.table.ask(Keep::OverPowerCut, take).await?;
+        let take = move |table: &mut Table| table.adopt_end(id, &end, answer, now);
+        let files = self.table.call(Durability::PowerLoss, take).await?;
         self.payloads.discard(files).await;
         Ok(())
     }
 
     pub(crate) async fn fail_unknown(&self, id: JobId, now: UnixMs) -> Result<(), StoreError> {
-        self.table.ask(Keep::OverPowerCut, move |table| table.fail_unknown(id, now)).await
+        self.table.call(Durability::PowerLoss, move |table| table.fail_unknown(id, now)).await
     }
 
-    /// Deletes a job that others run, if the engine still knows it so far. Gives whether it is gone.
-    pub(crate) async fn forget_job(&self, id: JobId, copy: CopyState) -> Result<bool, StoreError> {
-        let files = self.table.ask(Keep::OverCrash, move |table| table.forget_job(id, copy)).await?;
+    /// Deletes a job that another member runs, if it is still in the state `copy`. Returns whether it was deleted.
+    pub(crate) async fn delete_job(&self, id: JobId, copy: CopyState) -> Result<bool, StoreError> {
+        let files = self.table.call(Durability::Crash, move |table| table.delete_job(id, copy)).await?;
         let is_gone = files.is_some();
         self.payloads.discard(files.unwrap_or_default()).await;
         Ok(is_gone)
     }
 
-    /// The job here that has this id, or that another member took under it; without its place in the queue.
+    /// Finds a job by the id that its caller knows, without its queue position.
     pub(crate) async fn by_name(&self, id: JobId) -> Result<Option<Job>, StoreError> {
-        self.reader.ask(Keep::OverCrash, move |table| table.by_name(id)).await
+        self.reader.call(Durability::Crash, move |table| table.by_name(id)).await
     }
 
-    /// A job as it was handed in.
-    pub(crate) async fn handed_in(&self, id: JobId) -> Result<Option<NewJob>, StoreError> {
+    /// Reconstructs a job as it was submitted.
+    pub(crate) async fn submission(&self, id: JobId) -> Result<Option<NewJob>, StoreError> {
         let Some(request) = self.request(id).await? else { return Ok(None) };
-        self.reader.ask(Keep::OverCrash, move |table| table.handed_in(id, request)).await
+        self.reader.call(Durability::Crash, move |table| table.submission(id, request)).await
     }
 
-    /// Takes the job of another member, and holds it until it is known whether this one was the first to do so.
+    /// Stores another member's job, and holds it until the takeover is confirmed.
     pub(crate) async fn take_over(
         &self,
         known_as: JobId,
@@ -178,15 +179,15 @@ impl SqliteStore {
         let id = JobId { member: self.member, number };
         let known_as = (known_as != id).then_some(known_as);
         let copied = Copied { copy: CopyState::Take, copies: 0, known_as };
-        let unnamed = NewJob { idempotency_key: None, ..job.clone() };
-        let taken = match self.insert(id, job, Some(copied), created_at).await {
-            Ok(taken) => taken.id == id,
+        let without_key = NewJob { idempotency_key: None, ..job.clone() };
+        let stored = match self.insert(id, job, Some(copied), created_at).await {
+            Ok(stored) => stored.id == id,
             Err(StoreError::KeyReused(_)) => false,
             Err(error) => return Err(error),
         };
-        if !taken {
-            // Its caller has handed in the same here, too.
-            self.insert(id, unnamed, Some(copied), created_at).await?;
+        if !stored {
+            // The caller has also used this idempotency key on this member.
+            self.insert(id, without_key, Some(copied), created_at).await?;
         }
         Ok(id)
     }

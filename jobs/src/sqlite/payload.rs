@@ -1,4 +1,4 @@
-//! Bodies that are too long for a row, a file each.
+//! Bodies that are too large for a row, stored in one file each.
 
 use std::{
     collections::BTreeSet,
@@ -12,13 +12,13 @@ use tracing::warn;
 
 use crate::StoreError;
 
-/// Longest body that is kept in its row. From there on, files are faster, and the database stays small.
+/// The largest body that is stored in its row. Above this, files are faster and keep the database small.
 pub(super) const IN_ROW_MAX: usize = 64 << 10;
 
-/// Longest body that is read back: more than any gateway lets in.
+/// The largest body that is read back, which exceeds what any gateway accepts.
 const BYTES_MAX: u64 = 4 << 30;
 
-/// Where a body is.
+/// The location of a stored body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     Row(Bytes),
@@ -41,23 +41,24 @@ impl Body {
     }
 }
 
-/// A file that no row names yet. It is deleted when this is dropped: its caller has gone away, or the row was refused.
+/// Guards a file that no row references yet. Dropping it deletes the file, as when the caller cancels or the row is
+/// rejected.
 #[derive(Debug)]
-pub(super) struct Written(Option<PathBuf>);
+pub(super) struct FileGuard(Option<PathBuf>);
 
-impl Written {
-    /// Of a body that is in its row.
-    pub(super) const fn nothing() -> Self {
+impl FileGuard {
+    /// An empty guard, for a body that is stored in its row.
+    pub(super) const fn none() -> Self {
         Self(None)
     }
 
-    /// The row that names it is stored.
+    /// Keeps the file, once the row that references it is committed.
     pub(super) fn keep(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Written {
+impl Drop for FileGuard {
     fn drop(&mut self) {
         if let Some(path) = &self.0 {
             remove(path);
@@ -65,7 +66,7 @@ impl Drop for Written {
     }
 }
 
-/// The directory of the files. One is written or read at a time, beside the runtime.
+/// The directory of body files. Files are accessed one at a time, off the async runtime.
 #[derive(Debug)]
 pub(super) struct Payloads {
     directory: PathBuf,
@@ -80,12 +81,12 @@ impl Payloads {
         Ok(Self { directory: directory.to_owned(), files: FileWorker::default() })
     }
 
-    pub(super) async fn write(&self, name: String, body: Bytes) -> Result<(Body, Written), StoreError> {
+    pub(super) async fn write(&self, name: String, body: Bytes) -> Result<(Body, FileGuard), StoreError> {
         let path = self.directory.join(&name);
         let bytes = body.len() as u64;
         let written = self.run(move || {
             write(&path, &body)?;
-            Ok(Written(Some(path)))
+            Ok(FileGuard(Some(path)))
         });
         Ok((Body::File { name, bytes }, written.await?))
     }
@@ -99,7 +100,7 @@ impl Payloads {
         .await
     }
 
-    /// Deletes the files of jobs that are gone. One that stays is deleted at the next start.
+    /// Deletes the files of deleted jobs. Any that remain are deleted at the next start.
     pub(super) async fn discard(&self, names: Vec<String>) {
         if names.is_empty() {
             return;
@@ -118,16 +119,16 @@ impl Payloads {
         &self,
         work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        // What the work says of its own failure goes through as it is: a full disk is told apart.
+        // Pass the work's own error through unchanged, so that a full disk stays distinguishable.
         let done = self.files.run(move || Ok(work())).await;
         done.map_err(|error| StoreError::Broken(error.to_string()))?
     }
 
-    /// Removes the files that no row names: their process ended between the two.
-    pub(super) fn retain(&self, named: &BTreeSet<String>) {
+    /// Removes unreferenced files, left by a process that exited between writing a file and its row.
+    pub(super) fn retain(&self, referenced: &BTreeSet<String>) {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| !named.contains(name)).for_each(|name| remove(&self.directory.join(name)));
+        names.filter(|name| !referenced.contains(name)).for_each(|name| remove(&self.directory.join(name)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the columns mean, in both directions.
+//! Conversions between columns and Rust types.
 
 use lineside_wire::NodeId;
 use rusqlite::Row;
@@ -11,10 +11,10 @@ use crate::{Attempt, Job, JobId, Owner, Status, UnixMs};
 pub(super) const JOB: &str = "number, owner, model, version, status, rank, created_at, scheduled_at, cancel_at, started_at, \
                               ended_at, expires_at, attempt, attempts_before, attempts, custom_id, change, known_as, copies";
 
-/// The state of a job that does not run before it is known whether another member has it.
+/// The status of a job that must not run until it is known whether another member has taken it over.
 pub(super) const HELD: &str = "held";
 
-/// A number as SQLite keeps it. Times and sizes beyond it are as good as endless.
+/// Converts to SQLite's signed integer, saturating. Larger times and sizes are effectively infinite.
 pub(super) fn sql(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
@@ -53,11 +53,11 @@ fn status(word: &str) -> Status {
     if word == HELD {
         return Status::Delayed;
     }
-    // A word of a later version: such a job is left alone.
+    // A status from a later release reads as failed, so that the job is left alone.
     Status::ALL.into_iter().find(|known| known.as_str() == word).unwrap_or(Status::Failed)
 }
 
-/// One more failed try, in the column's form.
+/// Returns the job's `attempts` column with one more failed attempt.
 pub(super) fn with_attempt(job: &Job, reason: &str, now: UnixMs) -> String {
     let mut attempts = job.attempts.clone();
     attempts.push(Attempt { number: job.attempt, ended_at: now, reason: reason.to_owned() });

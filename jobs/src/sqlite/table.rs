@@ -1,4 +1,4 @@
-//! The database. Every function is one step of a transaction that its caller shares with others.
+//! The database operations. Each runs within a transaction that it shares with other operations.
 
 mod copied;
 mod documents;
@@ -27,19 +27,19 @@ pub(crate) use payloads::Payload;
 
 use super::{
     Limits,
-    payload::{Body, Written},
+    payload::{Body, FileGuard},
     rows::{self, JOB, sql},
-    worker::Keep,
+    worker::Durability,
 };
 use crate::{Job, JobId, StoreError, UnixMs};
 
-/// Longest list that is given at once.
+/// The maximum page size of a listing.
 const PAGE_MAX: u32 = 1000;
 
-/// Changes that one millisecond has numbers for, as a power of 2.
+/// The number of low bits of a change number that count within one millisecond.
 const CHANGES_BITS: u32 = 10;
 
-/// The place of a change in this moment, for who wants to hear of those behind it.
+/// Returns the change cursor for the time `now`, from which later changes can be listed.
 #[must_use]
 pub const fn changes_since(now: UnixMs) -> u64 {
     now << CHANGES_BITS
@@ -59,22 +59,22 @@ pub(super) struct Table {
     limits: Limits,
     used: Usage,
     cursors: turns::Cursors,
-    /// What commits are kept over now.
-    keep: Keep,
-    /// The number of the latest change. It begins with the time: a new file in place of a damaged one goes on behind it.
+    /// The connection's current durability level.
+    durability: Durability,
+    /// The latest change number. It is seeded from the time, so it keeps increasing when a damaged file is replaced.
     change: u64,
-    /// When anything happened here before it was opened; `None` without any job.
+    /// The time of the last activity before the database was opened; `None` if it had no jobs.
     seen_at: Option<UnixMs>,
-    /// What is told once it is on the disk.
+    /// The changes to broadcast after the commit.
     changed: Vec<Arc<Job>>,
-    /// The files that new rows name, until those are on the disk.
-    written: Vec<Written>,
+    /// The files that uncommitted rows reference.
+    written: Vec<FileGuard>,
     changes: broadcast::Sender<Arc<Job>>,
 }
 
 impl From<rusqlite::Error> for StoreError {
     fn from(error: rusqlite::Error) -> Self {
-        // A quota, and a limit of the process, are told as a write that fails.
+        // SQLite reports an exceeded quota or file size limit as a write error.
         let extended = error.sqlite_error().map(|error| i32::from(error.extended_code));
         let is_not_written = extended == Some(rusqlite::ffi::SQLITE_IOERR_WRITE);
         match error.sqlite_error_code() {
@@ -124,7 +124,7 @@ impl Table {
             limits,
             used,
             cursors: turns::Cursors::default(),
-            keep: Keep::OverPowerCut,
+            durability: Durability::PowerLoss,
             change: change.cast_unsigned().max(changes_since(now)),
             seen_at: (change != 0).then_some(change.cast_unsigned() >> CHANGES_BITS),
             changed: Vec::new(),
@@ -133,16 +133,16 @@ impl Table {
         })
     }
 
-    /// A second one that reads beside this one.
+    /// Opens a second, read-only connection.
     pub(super) fn reader(&self, path: &Path) -> Result<Self, StoreError> {
         Ok(Self {
-            db: file::connect_to_read(path)?,
+            db: file::connect_read_only(path)?,
             directory: self.directory.clone(),
             member: self.member,
             limits: self.limits,
             used: Usage::default(),
             cursors: turns::Cursors::default(),
-            keep: self.keep,
+            durability: self.durability,
             change: self.change,
             seen_at: self.seen_at,
             changed: Vec::new(),
@@ -151,21 +151,21 @@ impl Table {
         })
     }
 
-    /// Does a group of orders, and flushes what they wrote if `keep` says so. Their callers are told afterwards: what came
-    /// of each, or why none of them counts.
+    /// Runs a group of operations in one transaction, and commits it with the given durability. An error applies to all
+    /// of them, so their callers must only get a result afterwards.
     ///
-    /// `next` does one order, and says whether there was one.
+    /// `next` runs one operation, and returns whether there was one.
     pub(super) fn group(
         &mut self,
-        keep: Keep,
+        durability: Durability,
         next: &mut dyn FnMut(&mut Self) -> bool,
     ) -> Result<(), StoreError> {
         let used = self.used;
-        if self.keep != keep {
+        if self.durability != durability {
             // `NORMAL` writes each commit, and leaves the flush to the system.
-            let synchronous = if keep == Keep::OverPowerCut { "FULL" } else { "NORMAL" };
+            let synchronous = if durability == Durability::PowerLoss { "FULL" } else { "NORMAL" };
             self.db.pragma_update(None, "synchronous", synchronous)?;
-            self.keep = keep;
+            self.durability = durability;
         }
         self.db.execute_batch("BEGIN")?;
         let mut is_open = true;
@@ -185,8 +185,8 @@ impl Table {
             self.changed.clear();
             self.written.clear();
         }
-        self.written.drain(..).for_each(Written::keep);
-        self.tell();
+        self.written.drain(..).for_each(FileGuard::keep);
+        self.broadcast_changes();
         committed
     }
 
@@ -194,21 +194,21 @@ impl Table {
         self.seen_at
     }
 
-    /// When the file was begun; 0 where it is older than this being noted.
-    pub(super) fn begun_at(&self) -> Result<UnixMs, StoreError> {
-        Ok(file::begun_at(&self.db)?)
+    /// When the database file was created; 0 if the release that created it did not record that.
+    pub(super) fn file_created_at(&self) -> Result<UnixMs, StoreError> {
+        Ok(file::file_created_at(&self.db)?)
     }
 
-    /// The files that rows name.
+    /// Lists the files that rows reference.
     pub(super) fn files(&self) -> Result<BTreeSet<String>, StoreError> {
-        let mut named = self.db.prepare(
+        let mut referenced = self.db.prepare(
             "SELECT file FROM requests WHERE file IS NOT NULL UNION ALL SELECT file FROM answers \
              WHERE file IS NOT NULL UNION ALL SELECT file FROM documents WHERE file IS NOT NULL",
         )?;
-        Ok(named.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?)
+        Ok(referenced.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?)
     }
 
-    /// A job without its place, which costs more the longer the queue is.
+    /// Reads a job without its queue position, whose cost grows with the queue.
     fn row(&self, id: JobId) -> Result<Option<Job>, StoreError> {
         if id.member != self.member {
             return Ok(None);
@@ -216,7 +216,7 @@ impl Table {
         Ok(self.jobs("number = ?1", [id.number.cast_signed()])?.pop())
     }
 
-    /// Whether another job with so many bytes fits.
+    /// Checks that there is capacity for another job of `bytes` bytes.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
         let Limits { jobs_max, bytes_max, free_percent, .. } = self.limits;
         if self.used.jobs >= jobs_max {
@@ -225,7 +225,7 @@ impl Table {
         if self.used.bytes.saturating_add(bytes) > bytes_max {
             return Err(StoreError::Full(format!("its {bytes_max} bytes are in use")));
         }
-        // A file system that does not tell is tried.
+        // If the file system does not report its free space, attempt the write anyway.
         if let Ok(disk) = rustix::fs::statvfs(&self.directory)
             && disk.f_bavail.saturating_mul(100) < disk.f_blocks.saturating_mul(free_percent)
         {
@@ -234,8 +234,8 @@ impl Table {
         Ok(())
     }
 
-    fn jobs(&self, only: &str, params: impl Params) -> Result<Vec<Job>, StoreError> {
-        let mut jobs = self.db.prepare_cached(&format!("SELECT {JOB} FROM jobs WHERE {only}"))?;
+    fn jobs(&self, filter: &str, params: impl Params) -> Result<Vec<Job>, StoreError> {
+        let mut jobs = self.db.prepare_cached(&format!("SELECT {JOB} FROM jobs WHERE {filter}"))?;
         let jobs = jobs.query_map(params, |row| rows::job(self.member, row))?;
         Ok(jobs.collect::<Result<_, _>>()?)
     }
@@ -249,37 +249,37 @@ impl Table {
         self.change
     }
 
-    /// Notes that a job changed, and gives it as it is now.
+    /// Records a change to a job, and returns the updated job.
     fn changed(&mut self, id: JobId) -> Result<Job, StoreError> {
         let change = self.next_change();
         self.run(
             "UPDATE jobs SET change = ?2 WHERE number = ?1",
             params![id.number.cast_signed(), sql(change)],
         )?;
-        self.shown(id)
+        self.queue_broadcast(id)
     }
 
-    /// Gives a job as it is now, also to who watches.
-    fn shown(&mut self, id: JobId) -> Result<Job, StoreError> {
+    /// Reads a job, and queues it for broadcast to subscribers.
+    fn queue_broadcast(&mut self, id: JobId) -> Result<Job, StoreError> {
         let job = self.row(id)?.ok_or_else(|| StoreError::Broken("a job vanished".to_owned()))?;
         self.changed.push(Arc::new(job.clone()));
         Ok(job)
     }
 
-    fn tell(&mut self) {
+    fn broadcast_changes(&mut self) {
         for job in self.changed.drain(..) {
-            // Nobody watches: nobody misses it.
+            // Sending only fails if there are no subscribers.
             let _ = self.changes.send(job);
         }
     }
 
-    /// Does all of it or nothing, whatever the others in the transaction do.
+    /// Runs `work` in a savepoint, so that it is atomic and independent of the transaction's other operations.
     fn atomically<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let used = self.used;
-        let told = self.changed.len();
+        let changed_count = self.changed.len();
         let written = self.written.len();
         self.run("SAVEPOINT step", ())?;
         match work(self) {
@@ -289,7 +289,7 @@ impl Table {
             }
             Err(error) => {
                 self.used = used;
-                self.changed.truncate(told);
+                self.changed.truncate(changed_count);
                 self.written.truncate(written);
                 // SQLite ends the whole transaction itself when the disk is full.
                 if !self.db.is_autocommit() {

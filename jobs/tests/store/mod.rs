@@ -1,4 +1,4 @@
-//! What every store of jobs must do, whichever engine keeps them.
+//! The conformance suite for job stores.
 
 mod clock;
 mod shelf;
@@ -15,9 +15,9 @@ const LEASE: UnixMs = 30 * SECOND;
 #[tokio::test]
 async fn a_job_is_taken_out_run_and_its_answer_kept_byte_for_byte() {
     let shelf = Shelf::new();
-    let handed_in = shelf.submit(job("press")).await;
-    assert_eq!(handed_in.status, Status::Waiting);
-    assert_eq!(shelf.get(handed_in.id).await.ahead, Some(0));
+    let submitted = shelf.submit(job("press")).await;
+    assert_eq!(submitted.status, Status::Waiting);
+    assert_eq!(shelf.get(submitted.id).await.ahead, Some(0));
     assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 0)]);
 
     let claim = shelf.claim("press", 1).await.unwrap();
@@ -68,7 +68,7 @@ async fn the_same_key_names_the_same_job_and_another_request_under_it_is_refused
     assert_eq!(shelf.submit(named(b"a", Owner::Anybody)).await.id, first.id);
     let refused = shelf.store.submit(named(b"b", Owner::Anybody), 0).await;
     assert_eq!(refused, Err(StoreError::KeyReused(first.id)));
-    // Names are each caller's own.
+    // Idempotency keys are scoped to their owner.
     assert_ne!(shelf.submit(named(b"b", Owner::Key([1; 8]))).await.id, first.id);
 }
 
@@ -154,12 +154,12 @@ async fn a_revoked_key_has_nothing_waiting_any_more() {
     };
     let theirs = shelf.submit(own(Owner::Key([7; 8]))).await;
     let other = shelf.submit(own(Owner::Key([8; 8]))).await;
-    let nobodys = shelf.submit(own(Owner::Anybody)).await;
+    let anonymous = shelf.submit(own(Owner::Anybody)).await;
     assert_eq!(shelf.store.cancel_all(Owner::Key([7; 8]), 1).await.unwrap(), 1);
     let states = [
         shelf.get(theirs.id).await.status,
         shelf.get(other.id).await.status,
-        shelf.get(nobodys.id).await.status,
+        shelf.get(anonymous.id).await.status,
     ];
     assert_eq!(states, [Status::Canceled, Status::Waiting, Status::Waiting]);
 
@@ -214,8 +214,8 @@ async fn what_a_broker_carries_waits_for_that_broker_alone() {
     assert_eq!(webhooks.len(), 1);
     assert_eq!(shelf.store.webhooks(last).await.unwrap(), (Vec::new(), last));
     for broker in ["line-4", "mes"] {
-        let told = shelf.store.notices(Some(broker.to_owned()), 0, SECOND, Vec::new()).await.unwrap();
-        assert_eq!((told.0.len(), told.1), (1, Some(SECOND)), "{broker}");
+        let due = shelf.store.notices(Some(broker.to_owned()), 0, SECOND, Vec::new()).await.unwrap();
+        assert_eq!((due.0.len(), due.1), (1, Some(SECOND)), "{broker}");
     }
 }
 
@@ -284,9 +284,9 @@ async fn a_long_body_is_the_same_afterwards_and_leaves_nothing_behind() {
 async fn who_goes_away_while_its_request_is_stored_leaves_no_file_behind() {
     let shelf = Shelf::new();
     let picture = || NewJob { request: shelf::request(vec![1; 3 << 20]), ..job("press") };
-    // Its file is being written when nobody waits for it any more.
+    // The caller cancels while the body file is being written.
     drop(shelf.store.submit(picture(), 0).now_or_never());
-    // The next one is written behind it.
+    // Files are written in order, so this waits for the first write.
     shelf.submit(picture()).await;
     eventually("the first file is deleted", async || shelf.files() == 1).await;
 }
@@ -311,8 +311,8 @@ async fn files_are_listed_the_latest_first_and_deleted_when_their_owner_says_so(
     shelf.store.remove_document(files[1].id).await.unwrap();
 }
 
-/// Jobs that are the parts of batch 7.
-fn part(name: &str) -> NewJob {
+/// Returns a job of batch 7.
+fn batch_job(name: &str) -> NewJob {
     NewJob { part_of: Some((7, name.to_owned())), ..job("press") }
 }
 
@@ -320,15 +320,15 @@ fn part(name: &str) -> NewJob {
 async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
     const DAY: UnixMs = 24 * 3600 * SECOND;
     let shelf = Shelf::new();
-    shelf.submit(part("a")).await;
-    shelf.submit(part("b")).await;
+    shelf.submit(batch_job("a")).await;
+    shelf.submit(batch_job("b")).await;
     let batch = document(Kind::Batch, Owner::Anybody, Vec::new());
     let batch = shelf.store.keep(lineside_jobs::NewDocument { number: Some(7), ..batch }, 0).await.unwrap();
     let early = shelf.claim("press", 0).await.unwrap();
     shelf.end(&early, Ended::Succeeded(answer(b"a")), 0).await.unwrap();
     let late = shelf.claim("press", 0).await.unwrap();
     shelf.store.renew(late.ticket, 9 * DAY).await.unwrap();
-    // Alone, the first answer would be over after a day.
+    // Outside a batch, the first response would expire after a day.
     shelf.store.tidy(DAY).await.unwrap();
     shelf.store.tidy(2 * DAY).await.unwrap();
     assert_eq!(shelf.store.answer(early.job.id).await.unwrap(), Some(answer(b"a")));
@@ -346,7 +346,7 @@ async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
 #[tokio::test]
 async fn a_batch_that_was_not_taken_whole_does_not_run_after_a_restart() {
     let mut shelf = Shelf::new();
-    let half = shelf.submit(part("a")).await;
+    let half = shelf.submit(batch_job("a")).await;
     let single = shelf.submit(job("press")).await;
     shelf.reopen(SECOND);
     assert_eq!(shelf.get(half.id).await.status, Status::Canceled);
@@ -370,7 +370,7 @@ async fn who_was_away_is_told_what_changed_meanwhile() {
     assert!(second.change < now);
     assert_eq!(shelf.store.changed(None, Some(now)).await.unwrap(), (Vec::new(), now));
 
-    // Also where a new file had to be begun.
+    // Change numbers keep increasing even if the database is replaced.
     shelf.close();
     std::fs::remove_file(shelf.directory.path().join("jobs.db")).unwrap();
     shelf.reopen(SECOND);
@@ -400,7 +400,7 @@ async fn many_at_once_all_get_their_receipt() {
 
 #[tokio::test]
 async fn a_store_that_is_full_says_so_and_has_room_again() {
-    let mut shelf = Shelf::with_room_for(1);
+    let mut shelf = Shelf::with_capacity(1);
     shelf.submit(job("press")).await;
     let full = shelf.store.submit(job("press"), 0).await;
     assert!(matches!(full, Err(StoreError::Full(_))), "{full:?}");
@@ -419,14 +419,14 @@ async fn the_disk_has_its_room_back_when_jobs_are_deleted() {
     for _ in 0..500 {
         shelf.submit(NewJob { request: shelf::request(vec![1; 60_000]), ..job("press") }).await;
     }
-    let mut over = 0;
+    let mut expiry = 0;
     while let Some(claim) = shelf.claim("press", 0).await {
-        over = shelf.end(&claim, Ended::Succeeded(answer(b"")), 1).await.unwrap().expires_at.unwrap();
+        expiry = shelf.end(&claim, Ended::Succeeded(answer(b"")), 1).await.unwrap().expires_at.unwrap();
     }
     shelf.reopen(2);
     assert!(30_000_000 < std::fs::metadata(&file).unwrap().len());
-    while shelf.store.tidy(over).await.unwrap().is_some() {}
-    shelf.reopen(over);
+    while shelf.store.tidy(expiry).await.unwrap().is_some() {}
+    shelf.reopen(expiry);
     let left = std::fs::metadata(&file).unwrap().len();
     assert!(left < 20_000_000, "{left} bytes");
 }
@@ -455,12 +455,12 @@ async fn jobs_of_earlier_formats_run_on() {
                           ALTER TABLE jobs DROP COLUMN copies; ALTER TABLE jobs DROP COLUMN known_as";
     let without_brokers = "DROP INDEX notices_by_time; DROP INDEX jobs_by_source; ALTER TABLE jobs DROP COLUMN broker; \
                            ALTER TABLE notices DROP COLUMN broker; CREATE INDEX notices_by_time ON notices (due_at)";
-    for (format, lacked) in
+    for (format, downgrade) in
         [(3, without_copies.to_owned()), (2, format!("{without_copies}; {without_brokers}"))]
     {
         let mut shelf = Shelf::new();
         let before = shelf.submit(job("press")).await;
-        shelf.reopen_after(format, &lacked);
+        shelf.reopen_after(format, &downgrade);
         let claim = shelf.claim("press", 1).await.unwrap();
         assert_eq!((claim.job.id, &claim.request), (before.id, &job("press").request));
         let done = shelf.end(&claim, Ended::Succeeded(answer(b"3")), 2).await.unwrap();

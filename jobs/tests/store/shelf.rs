@@ -1,4 +1,4 @@
-//! A store with a directory of its own, and jobs to put into it.
+//! Test fixtures: a store in a temporary directory, and sample jobs.
 
 use bytes::Bytes;
 use lineside_jobs::{
@@ -15,34 +15,34 @@ pub(crate) struct Shelf {
 
 impl Shelf {
     pub(crate) fn new() -> Self {
-        Self::with_room_for(1000)
+        Self::with_capacity(1000)
     }
 
-    pub(crate) fn with_room_for(jobs_max: u64) -> Self {
+    pub(crate) fn with_capacity(jobs_max: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        // The disk of the machine that tests is not the subject.
+        // Tests must not depend on the host's free disk space.
         let limits = Limits { jobs_max, free_percent: 0, ..Limits::default() };
         let store = open(&directory, limits, 0);
         Self { store, directory, limits }
     }
 
-    /// The process ends.
+    /// Closes the store, as at process exit.
     pub(crate) fn close(&mut self) {
         let empty = tempfile::tempdir().unwrap();
         drop(std::mem::replace(&mut self.store, open(&empty, self.limits, 0)));
     }
 
-    /// The process ends, and another one has the same directory.
+    /// Simulates a restart with the same directory.
     pub(crate) fn reopen(&mut self, now: UnixMs) {
         self.close();
         self.store = open(&self.directory, self.limits, now);
     }
 
-    /// The same, after an earlier release has written the file: this is what it lacked.
-    pub(crate) fn reopen_after(&mut self, format: u32, lacked: &str) {
+    /// Reopens the store after converting its file to an earlier `format` with the SQL in `downgrade`.
+    pub(crate) fn reopen_after(&mut self, format: u32, downgrade: &str) {
         self.close();
         let file = rusqlite::Connection::open(self.directory.path().join("jobs.db")).unwrap();
-        file.execute_batch(&format!("{lacked}; PRAGMA user_version = {format}")).unwrap();
+        file.execute_batch(&format!("{downgrade}; PRAGMA user_version = {format}")).unwrap();
         drop(file);
         self.store = open(&self.directory, self.limits, 0);
     }
@@ -63,7 +63,7 @@ impl Shelf {
         self.store.end(claim.ticket, ended, now).await
     }
 
-    /// What is to be told now, to be given again after a second.
+    /// Claims the due HTTP notices, with redelivery after one second.
     pub(crate) async fn notices(&self, now: UnixMs) -> (Vec<Notice>, Option<UnixMs>) {
         self.store.notices(None, now, now + 1000, Vec::new()).await.unwrap()
     }
@@ -91,7 +91,7 @@ pub(crate) fn job(model: &str) -> NewJob {
     NewJob { model: model.to_owned(), request, ..NewJob::default() }
 }
 
-/// The same with a longer body.
+/// Returns the sample job's request with a different body.
 pub(crate) fn request(body: Vec<u8>) -> Request {
     Request { body: body.into(), ..job("press").request }
 }

@@ -1,4 +1,4 @@
-//! Whose job is next within one model.
+//! The scheduling order of jobs within one model.
 
 use lineside_jobs::{NewJob, Owner};
 

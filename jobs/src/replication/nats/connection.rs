@@ -1,4 +1,4 @@
-//! The connection to the servers: who they are, whether they will do, and how many of them keep each job.
+//! Connects to the servers, checks their version and health, and maintains the stream's replication factor.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,34 +14,34 @@ use async_nats::{
 use lineside_certs::{outside_client_config, system_roots};
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER_WITHIN, Handle, Nats};
+use super::{Handle, Nats, REQUEST_TIMEOUT};
 use crate::replication::{
     Replica, ReplicaState,
     address::{Address, NatsConfig, Password},
 };
 
-/// How often it is looked how the servers are.
-const LOOK: Duration = Duration::from_secs(1);
+/// The interval between health checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a connection is tried. Three signs that stay out end it: a machine that burns says no goodbye.
-const PING: Duration = Duration::from_secs(2);
+/// Three missed pings close the connection, since a failed machine does not close it itself.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a server may be behind before people are told: on a busy machine it is now and then.
-const BEARABLE: Duration = Duration::from_secs(10);
+/// How long a replica may lag before that is reported. Brief lag is normal on a busy machine.
+const LAG_TOLERANCE: Duration = Duration::from_secs(10);
 
-/// How long a connection may be of no use until a new one is made: its server may be cut off from those that work.
+/// How long health checks may fail before reconnecting, since the server may be partitioned from the majority.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
-/// Tries of a connection that broke. One that nobody holds any more goes on with them until it has found a server.
-const TRIES_MAX: usize = 20;
+/// Limits reconnection attempts, since a dropped client would otherwise keep trying until it finds a server.
+const RECONNECTS_MAX: usize = 20;
 
-/// How long servers know a message that is sent again.
-const KNOWN_FOR: Duration = Duration::from_secs(120);
+/// How long the servers deduplicate a retried message.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(120);
 
-/// The first release that keeps to all that is asked of it. Older ones take some settings and ignore them.
-const OLDEST: (u32, u32) = (2, 12);
+/// The oldest NATS release with all required features. Older ones silently ignore some settings.
+const VERSION_MIN: (u32, u32) = (2, 12);
 
-/// A connection, and the settings that it was made by.
+/// A connection, and the configuration that it was opened with.
 struct Connected {
     config: Arc<NatsConfig>,
     client: Client,
@@ -49,64 +49,65 @@ struct Connected {
     cut_off: CutOff,
 }
 
-/// Since when a connection is of no use.
+/// Tracks since when a connection's health checks have been failing.
 #[derive(Default)]
 struct CutOff(Option<Instant>);
 
 impl CutOff {
-    /// Whether that lasts for so long that another server is to be tried.
-    fn is_due(&mut self, is_useful: bool, now: Instant) -> bool {
-        self.0 = if is_useful { None } else { Some(self.0.unwrap_or(now)) };
+    /// Records a health check, and returns whether it is time to try another server.
+    fn is_due(&mut self, is_healthy: bool, now: Instant) -> bool {
+        self.0 = if is_healthy { None } else { Some(self.0.unwrap_or(now)) };
         self.0.is_some_and(|since| since + CUT_OFF_AFTER <= now)
     }
 }
 
-/// What is found when the servers are looked at.
-struct Found {
+/// The result of a successful health check.
+struct Health {
     handle: Handle,
     copies: u8,
     replicas: Vec<Replica>,
-    /// What is wrong although jobs are copied.
+    /// A problem that degrades replication without stopping it.
     problem: Option<String>,
 }
 
 impl Nats {
-    /// Keeps the connection, and looks how the servers are. Never ends.
+    /// Maintains the connection and checks the servers' health. Never returns.
     pub(in crate::replication) async fn run(&self) {
         let mut connected = None;
         loop {
             let config = self.link().config.clone();
             if let Some(config) = config {
-                let found = self.look(&config, &mut connected).await;
-                self.tell(&config, found);
+                let health = self.check_health(&config, &mut connected).await;
+                self.update_status(&config, health);
             } else {
                 connected = None;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn tell(&self, config: &Arc<NatsConfig>, found: Result<Found, String>) {
-        let mut link = self.link_to_change();
+    fn update_status(&self, config: &Arc<NatsConfig>, health: Result<Health, String>) {
+        let mut link = self.link_mut();
         if !link.config.as_ref().is_some_and(|now| Arc::ptr_eq(now, config)) {
-            // The settings name others by now, or none.
+            // The configuration changed during the check.
             return;
         }
         let before = link.status.clone();
-        match found {
-            Ok(Found { handle, copies, replicas, problem }) => {
+        match health {
+            Ok(Health { handle, copies, replicas, problem }) => {
                 link.handle = Some(handle);
-                link.off_since = None;
+                link.down_since = None;
                 link.status.is_up = true;
                 link.status.copies = copies;
                 link.status.replicas = replicas;
                 let now = Instant::now();
                 let since = problem.as_ref().map(|_| link.behind_since.unwrap_or(now));
                 link.behind_since = since;
-                link.status.problem = problem.filter(|_| since.is_some_and(|since| since + BEARABLE <= now));
+                link.status.problem =
+                    problem.filter(|_| since.is_some_and(|since| since + LAG_TOLERANCE <= now));
             }
             Err(why) => {
-                link.off_since.get_or_insert_with(Instant::now);
+                link.down_since.get_or_insert_with(Instant::now);
                 link.status.is_up = false;
                 link.status.replicas.clear();
                 link.status.problem = Some(why);
@@ -123,17 +124,17 @@ impl Nats {
         }
     }
 
-    async fn look(
+    async fn check_health(
         &self,
         config: &Arc<NatsConfig>,
         connected: &mut Option<Connected>,
-    ) -> Result<Found, String> {
+    ) -> Result<Health, String> {
         let current = match connected.take().filter(|before| Arc::ptr_eq(&before.config, config)) {
             Some(same) => connected.insert(same),
             None => connected.insert(Connected::new(config).await?),
         };
-        let found = if current.client.connection_state() == State::Connected {
-            self.find(current).await
+        let health = if current.client.connection_state() == State::Connected {
+            self.probe(current).await
         } else {
             Err(format!(
                 "none of the servers in {} responds ({}): start them, or repair the network",
@@ -141,22 +142,22 @@ impl Nats {
                 config.names().join(", ")
             ))
         };
-        // It is of no use, or has stopped to look for a server.
-        if current.cut_off.is_due(found.is_ok(), Instant::now()) {
+        // The server may be partitioned, or the client may have given up reconnecting.
+        if current.cut_off.is_due(health.is_ok(), Instant::now()) {
             *connected = None;
         }
-        found
+        health
     }
 
-    /// How the servers are, as the one sees it that is connected.
-    async fn find(&self, Connected { config, client, context, .. }: &Connected) -> Result<Found, String> {
+    /// Queries the connected server for the state of the stream.
+    async fn probe(&self, Connected { config, client, context, .. }: &Connected) -> Result<Health, String> {
         let server = client.server_info();
         check_version(&server)?;
         let stream = self.open(context, &server, config).await?;
-        found(Handle { context: context.clone(), stream }, config)
+        assess(Handle { context: context.clone(), stream }, config)
     }
 
-    /// The stream with the jobs of this cluster, which is made if it is not there.
+    /// Opens this cluster's job stream, creating it if necessary.
     async fn open(
         &self,
         context: &Context,
@@ -168,8 +169,8 @@ impl Nats {
             Ok(stream) => stream,
             Err(error) => match error.kind() {
                 GetStreamErrorKind::JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND => {
-                    let made = context.create_stream(self.stream_config(wanted)).await;
-                    made.map_err(|error| {
+                    let created = context.create_stream(self.stream_config(wanted)).await;
+                    created.map_err(|error| {
                         format!(
                             "the servers in {setting} cannot create a stream with {wanted} replicas: {error}"
                         )
@@ -207,7 +208,7 @@ impl Nats {
             max_bytes: -1,
             storage: StorageType::File,
             num_replicas: copies,
-            duplicate_window: KNOWN_FOR,
+            duplicate_window: DUPLICATE_WINDOW,
             allow_direct: true,
             allow_message_ttl: true,
             ..Config::default()
@@ -218,7 +219,7 @@ impl Nats {
 impl Connected {
     async fn new(config: &Arc<NatsConfig>) -> Result<Self, String> {
         let client = connect(config).await?;
-        let context = ContextBuilder::new().timeout(ANSWER_WITHIN).build(client.clone());
+        let context = ContextBuilder::new().timeout(REQUEST_TIMEOUT).build(client.clone());
         Ok(Self { config: Arc::clone(config), client, context, cut_off: CutOff::default() })
     }
 }
@@ -232,7 +233,7 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
     let mut options = match first.user.map(ToOwned::to_owned) {
         Some(user) => {
             let from = config.password.clone();
-            // It is read at each connection: a new one needs no restart.
+            // The password is read at each connection, so changing it needs no restart.
             ConnectOptions::with_auth_callback(move |_| {
                 let auth = password(from.as_ref()).map(|password| {
                     let mut auth = Auth::new();
@@ -259,14 +260,14 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
     let addresses = addresses.collect::<Result<Vec<ServerAddr>, _>>().map_err(|error| error.to_string())?;
     let options = options
         .name("lineside")
-        // The settings name those that are meant.
+        // Use only the configured servers.
         .ignore_discovered_servers()
-        .max_reconnects(TRIES_MAX)
-        .connection_timeout(ANSWER_WITHIN)
-        .request_timeout(Some(ANSWER_WITHIN))
-        .ping_interval(PING)
+        .max_reconnects(RECONNECTS_MAX)
+        .connection_timeout(REQUEST_TIMEOUT)
+        .request_timeout(Some(REQUEST_TIMEOUT))
+        .ping_interval(PING_INTERVAL)
         .reconnect_delay_callback(|tries| {
-            LOOK.min(Duration::from_millis(100) * u32::try_from(tries).unwrap_or(10))
+            POLL_INTERVAL.min(Duration::from_millis(100) * u32::try_from(tries).unwrap_or(10))
         });
     let connected = options.connect(addresses).await;
     connected.map_err(|error| {
@@ -274,8 +275,8 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
     })
 }
 
-/// What the state of the stream means for jobs.
-fn found(handle: Handle, config: &NatsConfig) -> Result<Found, String> {
+/// Derives the health of replication from the stream's state.
+fn assess(handle: Handle, config: &NatsConfig) -> Result<Health, String> {
     let Info { config: stream, cluster, .. } = handle.stream.cached_info();
     let copies = u8::try_from(stream.num_replicas).unwrap_or(u8::MAX);
     let cluster = cluster.clone().unwrap_or_default();
@@ -295,7 +296,7 @@ fn found(handle: Handle, config: &NatsConfig) -> Result<Found, String> {
     });
     let mut replicas: Vec<_> = leader.chain(others).collect();
     if replicas.is_empty() {
-        // One that is alone has no leader.
+        // A standalone server has no leader.
         replicas.extend(config.names().iter().map(|name| replica(name, ReplicaState::Current)));
     }
     replicas.sort_by(|one, other| one.name.cmp(&other.name));
@@ -306,30 +307,30 @@ fn found(handle: Handle, config: &NatsConfig) -> Result<Found, String> {
             format!("{} of {copies} job replication servers is off or behind: {}", off.len(), off.join(", "))
         })
     } else {
-        // The votes of those that are gone still count: what looks like three is lost with the next one.
+        // Removed servers still count towards the quorum, so one more failure can lose the majority.
         Some(format!(
             "jobs.engine names {} members, but {copies} had replicas before, and a majority of those must be \
              running: to start over, run `lineside jobs engine remove`, then `add`",
             config.members.len()
         ))
     };
-    Ok(Found { copies, replicas, problem, handle })
+    Ok(Health { copies, replicas, problem, handle })
 }
 
 fn check_version(server: &ServerInfo) -> Result<(), String> {
     let mut numbers = server.version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    if version >= OLDEST {
+    if version >= VERSION_MIN {
         return Ok(());
     }
-    let (major, minor) = OLDEST;
+    let (major, minor) = VERSION_MIN;
     Err(format!(
         "{} is NATS {}, but job replication needs at least {major}.{minor}: install a newer one",
         server.server_name, server.version
     ))
 }
 
-/// The password; that in a file without the line's end.
+/// Returns the password, without the trailing newline if it comes from a file.
 fn password(from: Option<&Password>) -> Result<Option<String>, String> {
     let file = match from {
         None => return Ok(None),

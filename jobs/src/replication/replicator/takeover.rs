@@ -1,136 +1,136 @@
-//! Finds members that are gone, and takes over what they had to run.
+//! Detects failed members, and takes over their jobs.
 
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::{LOOK, Replicator, each, now};
+use super::{POLL_INTERVAL, Replicator, each, now};
 use crate::{
     Job, JobId, Status, StoreError,
     replication::{
         ReplicationError,
         copies::{End, Open},
-        rules::Roll,
+        rules::Liveness,
     },
     sqlite::CopyState,
 };
 
-/// Longest time between two signs of life.
-const SIGN_MAX: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Jobs that are taken over at one time, with their bodies in memory.
-const AT_ONCE: usize = 8;
+/// The number of jobs taken over concurrently, with their bodies in memory.
+const CONCURRENCY: usize = 8;
 
-/// When jobs are looked for again that were left, because nobody had room for them.
-const AGAIN: Duration = Duration::from_secs(3600);
+/// The interval between scans for jobs that were left behind because every store was full.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How long a job may be on its way into this store after the servers have it.
-const TAKEN_WITHIN_MS: u64 = 3_600_000;
+/// How long a submission may take to reach the local store after it was replicated.
+const SUBMIT_GRACE_MS: u64 = 3_600_000;
 
-/// What a member remembers of the others.
+/// The state of the takeover loop.
 pub(in crate::replication) struct Watch {
-    roll: Roll,
-    /// How many members were gone when their jobs were last looked for, and when that was.
-    looked: Option<(usize, Instant)>,
+    liveness: Liveness,
+    /// The number of failed members at the last scan for jobs, and the time of that scan.
+    last_scan: Option<(usize, Instant)>,
 }
 
 impl Replicator {
     pub(in crate::replication) fn watch(&self) -> Watch {
-        Watch { roll: Roll::new(self.takeover_after / 3, self.takeover_after), looked: None }
+        Watch { liveness: Liveness::new(self.takeover_after / 3, self.takeover_after), last_scan: None }
     }
 
-    /// How long a sign of life lasts. The last third of the time is for the engine, which may have lost the signs of all.
-    fn sign_lasts(&self) -> Duration {
+    /// The TTL of a heartbeat. The last third of `takeover_after` is a grace period, in case the replica store lost all
+    /// heartbeats.
+    fn heartbeat_ttl(&self) -> Duration {
         self.takeover_after * 2 / 3
     }
 
-    /// How often signs are given and looked for.
-    fn every(&self) -> Duration {
-        (self.takeover_after / 12).clamp(LOOK, SIGN_MAX)
+    /// The interval at which heartbeats are sent and checked.
+    fn heartbeat_interval(&self) -> Duration {
+        (self.takeover_after / 12).clamp(POLL_INTERVAL, HEARTBEAT_INTERVAL_MAX)
     }
 
-    pub(super) async fn give_signs(&self) {
-        let mut signed = None;
+    pub(super) async fn send_heartbeats(&self) {
+        let mut last_sent = None;
         loop {
-            if let Err(error) = self.sign(&mut signed, tokio::time::Instant::now().into_std()).await {
+            if let Err(error) = self.heartbeat(&mut last_sent, tokio::time::Instant::now().into_std()).await {
                 debug!(%error, "cannot send the job replication heartbeat");
             }
-            sleep(self.every()).await;
+            sleep(self.heartbeat_interval()).await;
         }
     }
 
-    /// Gives a sign of life; `signed` is when the last one arrived.
-    pub(in crate::replication) async fn sign(
+    /// Sends a heartbeat. `last_sent` is the time of the last successful one.
+    pub(in crate::replication) async fn heartbeat(
         &self,
-        signed: &mut Option<Instant>,
+        last_sent: &mut Option<Instant>,
         now: Instant,
     ) -> Result<(), StoreError> {
         if !self.status().is_up {
             return Ok(());
         }
-        self.copies.sign(self.sign_lasts()).await?;
-        if signed.is_some_and(|before| before + self.sign_lasts() < now) {
+        self.copies.heartbeat(self.heartbeat_ttl()).await?;
+        if last_sent.is_some_and(|before| before + self.heartbeat_ttl() < now) {
             info!(
                 "the replication servers were unreachable; checking whether jobs of this member were taken over"
             );
-            self.store.ask_all().await?;
+            self.store.hold_all().await?;
         }
-        // Not before: where the store fails, the next sign has it asked.
-        *signed = Some(now);
+        // Updated last, so that the next heartbeat retries `hold_all` if it failed.
+        *last_sent = Some(now);
         Ok(())
     }
 
     pub(super) async fn watch_members(&self) {
         let mut watch = self.watch();
         loop {
-            if let Err(error) = self.look(&mut watch, tokio::time::Instant::now().into_std()).await {
+            if let Err(error) = self.scan(&mut watch, tokio::time::Instant::now().into_std()).await {
                 debug!(%error, "cannot check other members for job takeover");
-                watch.roll.missed();
+                watch.liveness.record_outage();
             }
-            sleep(self.every()).await;
+            sleep(self.heartbeat_interval()).await;
         }
     }
 
-    /// Looks for members that give no sign of life, and for their jobs.
-    pub(in crate::replication) async fn look(
+    /// Checks the members' heartbeats, and scans for jobs to take over when that is due.
+    pub(in crate::replication) async fn scan(
         &self,
         watch: &mut Watch,
         now: Instant,
     ) -> Result<(), StoreError> {
         if !self.status().is_up {
-            watch.roll.missed();
-            // What has expired here meanwhile is to be forgotten there, too.
-            watch.looked = None;
+            watch.liveness.record_outage();
+            // Force a scan after the outage, to delete the replicas of jobs that expire locally meanwhile.
+            watch.last_scan = None;
             return Ok(());
         }
-        watch.roll.called(self.copies.alive().await?, now);
-        let gone = watch.roll.gone(now);
-        let is_due = |(before, at): (usize, Instant)| before < gone || at + AGAIN <= now;
-        if watch.looked.is_none_or(is_due) {
-            self.take_over(&watch.roll, now).await?;
-            watch.looked = Some((gone, now));
-        } else if let Some((before, _)) = &mut watch.looked {
+        watch.liveness.observe(self.copies.alive().await?, now);
+        let gone = watch.liveness.gone(now);
+        let is_due = |(before, at): (usize, Instant)| before < gone || at + RESCAN_INTERVAL <= now;
+        if watch.last_scan.is_none_or(is_due) {
+            self.take_over(&watch.liveness, now).await?;
+            watch.last_scan = Some((gone, now));
+        } else if let Some((before, _)) = &mut watch.last_scan {
             *before = gone;
         }
         Ok(())
     }
 
-    /// Takes over all jobs of members that are gone, and puts in order what the servers have of this one.
-    async fn take_over(&self, roll: &Roll, now: Instant) -> Result<(), StoreError> {
-        // Those of which the last process did not learn whether it was the first.
-        let doubtful = self.store.copied(CopyState::Take, None, u32::MAX).await?;
-        each(AT_ONCE, doubtful, |job| self.ask(job, true)).await?;
+    /// Takes over all jobs of failed members, and cleans up this member's own replicas.
+    async fn take_over(&self, liveness: &Liveness, now: Instant) -> Result<(), StoreError> {
+        // First resolve earlier takeovers whose result is unknown.
+        let unresolved = self.store.copied(CopyState::Take, None, u32::MAX).await?;
+        each(CONCURRENCY, unresolved, |job| self.reconcile(job, true)).await?;
         let mut open = self.copies.open_ids().await?;
-        if roll.gone(now) == 0 {
+        if liveness.gone(now) == 0 {
             open.retain(|id| id.member == self.copies.own());
         }
-        // Several members look at one time: each begins somewhere else.
+        // Several members scan at once, so each starts at a random position.
         if !open.is_empty() {
             let first = rand::random_range(0..open.len());
             open.rotate_left(first);
         }
-        let taken = each(AT_ONCE, open, |id| self.take_one(id, roll, now)).await?;
+        let taken = each(CONCURRENCY, open, |id| self.take_one(id, liveness, now)).await?;
         let count = taken.into_iter().filter(|taken| *taken).count();
         if count > 0 {
             warn!(jobs = count, "took over the jobs of an unavailable member");
@@ -138,47 +138,47 @@ impl Replicator {
         Ok(())
     }
 
-    async fn take_one(&self, id: JobId, roll: &Roll, at: Instant) -> Result<bool, StoreError> {
+    async fn take_one(&self, id: JobId, liveness: &Liveness, at: Instant) -> Result<bool, StoreError> {
         let own = self.copies.own();
-        let mut here = self.store.by_name(id).await?;
-        if id.member == own && here.is_none() {
-            return self.take_back(id).await;
+        let mut local = self.store.by_name(id).await?;
+        if id.member == own && local.is_none() {
+            return self.restore_own(id).await;
         }
-        // What this store runs needs nobody. What it holds may be with somebody who is gone, and what it had taken over and
-        // ended may have been run again by its first member.
+        // A local job needs no takeover, with two exceptions. A held job's holder may have failed, and a job that was
+        // taken over and ended here may have been retried by its original member.
         let is_old = |job: &Job| job.status.is_final() && job.known_as.is_some();
-        if here.as_ref().is_some_and(|job| job.status != Status::Delayed && !is_old(job)) {
+        if local.as_ref().is_some_and(|job| job.status != Status::Delayed && !is_old(job)) {
             return Ok(false);
         }
         let Some(open) = self.copies.read::<Open>(id).await? else { return Ok(false) };
         let holder = open.head.holder;
-        if holder == own && here.is_none() {
-            // Its end has expired here before the engine could be told.
-            self.copies.forget(id).await?;
+        if holder == own && local.is_none() {
+            // The job expired locally before its outcome was published.
+            self.copies.delete_open(id).await?;
             return Ok(false);
         }
-        if holder == own || !roll.is_gone(holder, at) {
+        if holder == own || !liveness.is_gone(holder, at) {
             return Ok(false);
         }
         if self.copies.read::<End>(id).await?.is_some() {
-            // Its member was gone before it could delete this.
-            self.copies.forget(id).await?;
+            // The holder failed before it could delete the open record.
+            self.copies.delete_open(id).await?;
             return Ok(false);
         }
         if self.copies.is_alive(holder).await? {
-            // It came back after these jobs began to be looked for.
+            // The holder came back during this scan.
             return Ok(false);
         }
-        if let Some(old) = here.take_if(|job| is_old(job))
-            && !self.store.forget_job(old.id, CopyState::Done).await?
+        if let Some(old) = local.take_if(|job| is_old(job))
+            && !self.store.delete_job(old.id, CopyState::Done).await?
         {
             return Ok(false);
         }
-        if here.is_some() {
-            // It is released when the engine is asked about it next.
+        if local.is_some() {
+            // The held job is released at its next reconciliation.
             return Ok(self.copies.take_over(id, &open).await.is_ok());
         }
-        let _room = if open.is_long() { Some(self.long_body.lock().await) } else { None };
+        let _permit = if open.is_long() { Some(self.long_body.lock().await) } else { None };
         let (job, created_at) = open.head.clone().with(self.copies.body(id, &open).await?);
         let row = match self.store.take_over(id, job, created_at).await {
             Ok(row) => row,
@@ -195,30 +195,31 @@ impl Replicator {
                 Ok(true)
             }
             Err(ReplicationError::Conflict) => {
-                self.store.forget_job(row, CopyState::Take).await?;
+                self.store.delete_job(row, CopyState::Take).await?;
                 Ok(false)
             }
-            // Whether it is this member's is asked when jobs are looked for next.
+            // The next scan finds out whether the takeover succeeded.
             Err(error) => Err(error.into()),
         }
     }
 
-    /// A job that this member took and does not have. A store takes it back that was begun later, because its file was
-    /// damaged; else the job was rejected, or its end has expired.
-    async fn take_back(&self, id: JobId) -> Result<bool, StoreError> {
-        if self.started_at <= id.time() && now() < id.time() + TAKEN_WITHIN_MS {
-            // It is being taken just now.
+    /// Handles a replica of this member's own job that is missing locally. If the database is newer than the job, it
+    /// replaced a damaged one, and the job is restored. Otherwise the job was rejected or has expired, and the replica
+    /// is deleted.
+    async fn restore_own(&self, id: JobId) -> Result<bool, StoreError> {
+        if self.started_at <= id.time() && now() < id.time() + SUBMIT_GRACE_MS {
+            // The submission may still be in progress.
             return Ok(false);
         }
         let Some(open) = self.copies.read::<Open>(id).await? else { return Ok(false) };
         if open.head.holder != self.copies.own() {
             return Ok(false);
         }
-        if self.store.begun_at() <= id.time() {
-            self.copies.forget(id).await?;
+        if self.store.file_created_at() <= id.time() {
+            self.copies.delete_open(id).await?;
             return Ok(false);
         }
-        let _room = if open.is_long() { Some(self.long_body.lock().await) } else { None };
+        let _permit = if open.is_long() { Some(self.long_body.lock().await) } else { None };
         let (job, created_at) = open.head.clone().with(self.copies.body(id, &open).await?);
         let row = self.store.take_over(id, job, created_at).await?;
         let step = (CopyState::Take, CopyState::Open);

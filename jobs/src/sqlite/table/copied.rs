@@ -1,4 +1,4 @@
-//! Jobs that an engine has copies of, and those that were taken over from other members.
+//! The replication state of jobs, including those taken over from other members.
 
 use rusqlite::params;
 
@@ -9,25 +9,25 @@ use super::{
 use crate::{
     Answer, Job, JobId, NewJob, Request, Status, StoreError, UnixMs, Webhook,
     replication::End,
-    sqlite::payload::{Body, Written},
+    sqlite::payload::{Body, FileGuard},
 };
 
-/// How far the engine knows a job.
+/// A job's replication state, named as in the `copy` column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyState {
-    /// It is to have it.
+    /// The job is waiting to be replicated.
     Put,
-    /// It has it.
+    /// The job is replicated and unfinished.
     Open,
-    /// It is asked who runs it.
+    /// The job is waiting for reconciliation, to learn which member holds it.
     Ask,
-    /// The same for a job of another member, before it is known whether this one has taken it over.
+    /// The job comes from another member, and the takeover is not yet confirmed.
     Take,
-    /// It has ended before the engine had it. The engine may have an older end, from before a person had it run again.
+    /// The job ended before it was replicated. An end record from before a manual retry may need to be deleted.
     Again,
-    /// It is to be told of its end.
+    /// The job's outcome is waiting to be published.
     End,
-    /// It knows its end.
+    /// The job's outcome is in the replica store.
     Done,
 }
 
@@ -45,22 +45,22 @@ impl CopyState {
     }
 }
 
-/// What is noted of a new job that the engine has, or is to have.
+/// The replication columns of a new job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Copied {
     pub(crate) copy: CopyState,
     pub(crate) copies: u8,
-    /// Its id, where another member took it.
+    /// The job's original id, if another member accepted it.
     pub(crate) known_as: Option<JobId>,
 }
 
 impl Copied {
-    /// The engine is to have it when it can.
+    /// Marks a job for replication once the servers are available.
     pub(crate) const LATER: Self = Self { copy: CopyState::Put, copies: 0, known_as: None };
 }
 
 impl Table {
-    pub(super) fn note_copy(&mut self, id: JobId, copied: &Copied) -> Result<(), StoreError> {
+    pub(super) fn record_copy(&mut self, id: JobId, copied: &Copied) -> Result<(), StoreError> {
         let held = (copied.copy == CopyState::Take).then_some(HELD);
         self.run(
             "UPDATE jobs SET copy = ?2, copies = ?3, known_as = ?4, status = coalesce(?5, status) WHERE number = ?1",
@@ -75,8 +75,8 @@ impl Table {
         Ok(())
     }
 
-    /// Has the engine asked about all that has not ended, and holds it until then.
-    pub(in crate::sqlite) fn ask_all(&mut self) -> Result<(), StoreError> {
+    /// Holds all unfinished replicated jobs until they are reconciled.
+    pub(in crate::sqlite) fn hold_all(&mut self) -> Result<(), StoreError> {
         self.run(
             "UPDATE jobs SET copy = iif(copy = 'take', 'take', 'ask'), \
              status = iif(status IN ('waiting', 'delayed'), ?1, status) WHERE copy IN ('open', 'ask', 'take')",
@@ -85,9 +85,9 @@ impl Table {
         .map(drop)
     }
 
-    /// Notes that the engine is to have some jobs that were taken before there was one. Gives how many. The parts of a batch
-    /// are of use with its document alone.
-    pub(in crate::sqlite) fn put_older(&mut self, count: u32) -> Result<usize, StoreError> {
+    /// Queues up to `count` jobs from before replication was enabled, and returns their number. A batch's jobs are
+    /// skipped, since they are useless without its document.
+    pub(in crate::sqlite) fn backfill(&mut self, count: u32) -> Result<usize, StoreError> {
         self.run(
             "UPDATE jobs SET copy = 'put' WHERE seq IN \
              (SELECT seq FROM jobs WHERE copy IS NULL AND ended_at IS NULL AND batch IS NULL LIMIT ?1)",
@@ -95,21 +95,21 @@ impl Table {
         )
     }
 
-    /// Whether an engine has had any of the jobs.
+    /// Whether any stored job has been replicated.
     pub(in crate::sqlite) fn is_copied(&self) -> Result<bool, StoreError> {
         let query = "SELECT EXISTS (SELECT 1 FROM jobs WHERE copy IN ('open', 'ask', 'take', 'end', 'done'))";
         Ok(self.db.query_row(query, (), |row| row.get(0))?)
     }
 
-    /// Lets all jobs run that are held, and tells whoever runs them: nobody keeps copies any more.
-    pub(in crate::sqlite) fn let_run(&mut self, now: UnixMs) -> Result<(), StoreError> {
+    /// Releases all held jobs and wakes the runner, when replication is disabled.
+    pub(in crate::sqlite) fn release_held(&mut self, now: UnixMs) -> Result<(), StoreError> {
         let held = self.jobs("status = ?1 LIMIT 1", [HELD])?;
         self.run("UPDATE jobs SET copies = 0 WHERE copies > 0 AND ended_at IS NULL", ())?;
         self.release_all(now)?;
         held.first().map_or(Ok(()), |job| self.changed(job.id).map(drop))
     }
 
-    /// Lets all jobs run that are held: the settings may name no servers any more.
+    /// Releases all held jobs, since replication may no longer be configured.
     pub(super) fn release_all(&mut self, now: UnixMs) -> Result<(), StoreError> {
         self.run(
             "UPDATE jobs SET status = iif(coalesce(scheduled_at, 0) > ?2, 'delayed', 'waiting') WHERE status = ?1",
@@ -118,18 +118,18 @@ impl Table {
         .map(drop)
     }
 
-    /// Some jobs that the engine knows so far, behind a number.
+    /// Lists up to `count` jobs in the state `copy`, with numbers above `after`.
     pub(in crate::sqlite) fn copied(
         &self,
         copy: CopyState,
-        behind: Option<u64>,
+        after: Option<u64>,
         count: u32,
     ) -> Result<Vec<Job>, StoreError> {
-        let behind = behind.map_or(i64::MIN, u64::cast_signed);
-        self.jobs("copy = ?1 AND number > ?2 ORDER BY number LIMIT ?3", params![copy.as_str(), behind, count])
+        let after = after.map_or(i64::MIN, u64::cast_signed);
+        self.jobs("copy = ?1 AND number > ?2 ORDER BY number LIMIT ?3", params![copy.as_str(), after, count])
     }
 
-    /// Notes how far the engine knows a job, if that has not changed meanwhile. What was held runs once the engine has it.
+    /// Changes a job's replication state if it is still `from`. A held job is released if `to` is `Open` or `Put`.
     pub(in crate::sqlite) fn set_copy(
         &mut self,
         id: JobId,
@@ -156,17 +156,17 @@ impl Table {
         Ok(())
     }
 
-    /// Gives a job the end that the engine has.
-    pub(in crate::sqlite) fn take_end(
+    /// Applies a replicated outcome to a job, and returns the files to delete.
+    pub(in crate::sqlite) fn adopt_end(
         &mut self,
         id: JobId,
         end: &End,
-        answer: Option<(Answer, (Body, Written))>,
+        answer: Option<(Answer, (Body, FileGuard))>,
         now: UnixMs,
     ) -> Result<Vec<String>, StoreError> {
         let Some(job) = self.row(id)? else { return Ok(Vec::new()) };
         self.atomically(|table| {
-            let files = table.forget("answers", id)?;
+            let files = table.delete_payload("answers", id)?;
             if let Some((answer, (body, written))) = answer {
                 table.store_answer(&job, &answer, &body)?;
                 table.written.push(written);
@@ -184,8 +184,8 @@ impl Table {
                 ],
             )?;
             if job.ended_at.is_none() {
-                // Who ran it has told webhooks; of one that was cancelled, nobody may have. What a broker carries may wait for
-                // this member.
+                // The member that ran the job has sent its webhooks, but a cancellation may not have been reported. A
+                // broker's notice may depend on this member.
                 table.run(
                     "INSERT INTO notices (seq, is_end, due_at, broker) SELECT seq, 1, ?2, broker FROM jobs \
                      WHERE number = ?1 AND webhook IS NOT NULL AND webhook_at_end AND NOT webhook_output_only \
@@ -198,7 +198,7 @@ impl Table {
         })
     }
 
-    /// Ends a job of which nobody knows whether others have run it.
+    /// Fails a job that another member may or may not have run.
     pub(in crate::sqlite) fn fail_unknown(&mut self, id: JobId, now: UnixMs) -> Result<(), StoreError> {
         let Some(job) = self.row(id)?.filter(|job| !job.status.is_final()) else { return Ok(()) };
         let reason = "outcome unknown: this member was off for so long that others may have run it, and the \
@@ -207,9 +207,9 @@ impl Table {
         self.run("UPDATE jobs SET copy = NULL WHERE number = ?1", [id.number.cast_signed()]).map(drop)
     }
 
-    /// Deletes a job that others run, and gives the files that nobody needs any more. `None`: the engine knows it further
-    /// than that by now, and it stays.
-    pub(in crate::sqlite) fn forget_job(
+    /// Deletes a job that another member runs, and returns the files to delete. Returns `None` and keeps the job if it
+    /// is no longer in the state `copy`.
+    pub(in crate::sqlite) fn delete_job(
         &mut self,
         id: JobId,
         copy: CopyState,
@@ -219,7 +219,7 @@ impl Table {
         found.first().map(|job| self.atomically(|table| table.delete(job))).transpose()
     }
 
-    /// The job that callers know by this id, whichever member took it; without its place in the queue.
+    /// Finds a job by the id that its caller knows, whichever member accepted it. Omits the queue position.
     pub(in crate::sqlite) fn by_name(&self, name: JobId) -> Result<Option<Job>, StoreError> {
         if name.member == self.member {
             return self.row(name);
@@ -227,14 +227,14 @@ impl Table {
         Ok(self.jobs("known_as = ?1", [name.to_string()])?.pop())
     }
 
-    /// Whether the caller has handed in a job under this name before.
-    pub(in crate::sqlite) fn is_named(&self, job: &NewJob) -> Result<bool, StoreError> {
+    /// Whether the job's owner has already used its idempotency key.
+    pub(in crate::sqlite) fn has_duplicate_key(&self, job: &NewJob) -> Result<bool, StoreError> {
         let Some(key) = &job.idempotency_key else { return Ok(false) };
-        Ok(self.named(&job.owner, key)?.is_some())
+        Ok(self.by_key(&job.owner, key)?.is_some())
     }
 
-    /// A job as it was handed in.
-    pub(in crate::sqlite) fn handed_in(
+    /// Reconstructs a job as it was submitted.
+    pub(in crate::sqlite) fn submission(
         &self,
         id: JobId,
         request: Request,
@@ -253,7 +253,7 @@ impl Table {
                 Ok((row.get(0)?, webhook))
             },
         )?;
-        // A pause before the next try is not what its caller asked for.
+        // A retry backoff does not belong to the original submission.
         let scheduled_at = job.scheduled_at.filter(|_| job.attempt == 0 && job.status != Status::Waiting);
         Ok(Some(NewJob {
             owner: job.owner,

@@ -1,8 +1,8 @@
-//! What callers keep beside their jobs.
+//! Documents: the files and batches that callers store alongside their jobs.
 
 use rusqlite::{OptionalExtension as _, Row, ToSql, params};
 
-use super::{Body, PAGE_MAX, Table, Written, rows::sql};
+use super::{Body, FileGuard, PAGE_MAX, Table, rows::sql};
 use crate::{
     BatchTimes, Document, JobId, Kind, NewDocument, Owner, Page, Position, Status, StoreError, UnixMs,
 };
@@ -14,7 +14,7 @@ impl Table {
         &mut self,
         id: JobId,
         document: &NewDocument,
-        (body, written): (Body, Written),
+        (body, written): (Body, FileGuard),
         now: UnixMs,
     ) -> Result<Document, StoreError> {
         self.check_room(body.len())?;
@@ -76,12 +76,12 @@ impl Table {
         Ok(found.collect::<Result<_, _>>()?)
     }
 
-    /// Gives the file that nobody needs any more.
+    /// Deletes a document, and returns its body file, if any.
     pub(in crate::sqlite) fn remove_document(&mut self, id: JobId) -> Result<Vec<String>, StoreError> {
         if id.member != self.member {
             return Ok(Vec::new());
         }
-        self.forget_documents("number = ?1", id.number.cast_signed())
+        self.delete_documents("number = ?1", id.number.cast_signed())
     }
 
     pub(in crate::sqlite) fn counts(&self, batch: u64) -> Result<Vec<(Status, u64)>, StoreError> {
@@ -105,21 +105,21 @@ impl Table {
         })?)
     }
 
-    /// Deletes documents, and gives the files that they were in.
-    pub(super) fn forget_documents(
+    /// Deletes the matching documents, and returns their body files.
+    pub(super) fn delete_documents(
         &mut self,
-        which: &str,
+        filter: &str,
         param: impl ToSql,
     ) -> Result<Vec<String>, StoreError> {
-        let mut over =
-            self.db.prepare_cached(&format!("DELETE FROM documents WHERE {which} RETURNING file, bytes"))?;
-        let over = over.query_map([param], |row| {
+        let mut deleted =
+            self.db.prepare_cached(&format!("DELETE FROM documents WHERE {filter} RETURNING file, bytes"))?;
+        let deleted = deleted.query_map([param], |row| {
             Ok((row.get::<_, Option<String>>(0)?, row.get::<_, i64>(1)?.cast_unsigned()))
         })?;
-        let over: Vec<_> = over.collect::<Result<_, _>>()?;
-        let bytes = over.iter().map(|(_, bytes)| bytes).sum();
+        let deleted: Vec<_> = deleted.collect::<Result<_, _>>()?;
+        let bytes = deleted.iter().map(|(_, bytes)| bytes).sum();
         self.used.bytes = self.used.bytes.saturating_sub(bytes);
-        Ok(over.into_iter().filter_map(|(file, _)| file).collect())
+        Ok(deleted.into_iter().filter_map(|(file, _)| file).collect())
     }
 
     fn read(&self, row: &Row<'_>) -> rusqlite::Result<Document> {

@@ -1,4 +1,4 @@
-//! What time does to jobs: leases that end, tries that are due, results that expire.
+//! Time-driven transitions: lease expiry, due retries, deadlines and retention.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use tracing::info;
 use super::{Limits, Table, millis, rows, rows::sql};
 use crate::{ATTEMPTS_MAX, Kind, Status, StoreError, UnixMs};
 
-/// Jobs that are looked at for one reason in one step: the others wait for the next, and live callers are not held up.
+/// The maximum number of jobs per kind of transition in one step, so that live callers are not delayed.
 const STEP: i64 = 500;
 
-/// From when on nobody can say what became of a job that ran when its member ended.
+/// A job that was interrupted longer ago than this fails with an unknown outcome, instead of being retried.
 const UNKNOWN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 impl Table {
-    /// Ends the leases of the last process. What it ran is run again, unless that was so long ago that its callers have
-    /// looked for another way.
+    /// Ends the previous process's leases. Interrupted jobs are retried, unless they are so old that their callers have
+    /// probably moved on.
     pub(in crate::sqlite) fn recover(&mut self, now: UnixMs) -> Result<(), StoreError> {
         self.release_all(now)?;
         let old = now.saturating_sub(millis(UNKNOWN_AFTER));
@@ -27,16 +27,16 @@ impl Table {
                 [job.id.number.cast_signed()],
                 |row| Ok((row.get(0)?, row.get(1)?)),
             )?;
-            // Of one that is copied, the engine knows whether others have run it.
+            // For a replicated job, the replica store shows whether another member has run it.
             if !is_copied && lease.is_some_and(|lease| lease < sql(old)) {
                 let reason = "this member stopped while the job ran, and its outcome is not known: retry it if \
                     running twice is safe";
                 self.fail(job, reason, now)?;
             } else if job.tries >= ATTEMPTS_MAX {
-                // One that ends the process would do so at every start.
+                // A job that crashes the process would otherwise do so at every start.
                 self.fail(job, "this member stopped while the job ran, and it was the last attempt", now)?;
             } else {
-                self.put_back(job, "this member stopped while the job ran", now, now)?;
+                self.requeue(job, "this member stopped while the job ran", now, now)?;
             }
         }
         if !running.is_empty() {
@@ -45,25 +45,25 @@ impl Table {
                 "jobs that were interrupted when this member stopped will be retried"
             );
         }
-        let parts = self.jobs(
+        let orphans = self.jobs(
             "batch IN (SELECT DISTINCT batch FROM jobs WHERE batch IS NOT NULL EXCEPT SELECT number FROM documents) \
              AND ended_at IS NULL",
             (),
         )?;
-        for part in &parts {
+        for orphan in &orphans {
             let reason =
                 "this member stopped before it had accepted the whole batch, and returned no batch id";
-            self.finish(part, Status::Canceled, &rows::with_attempt(part, reason, now), now)?;
+            self.finish(orphan, Status::Canceled, &rows::with_attempt(orphan, reason, now), now)?;
         }
-        self.tell();
+        self.broadcast_changes();
         Ok(())
     }
 
-    /// Moves what was computed from a duration. A time that a caller named (`Not-Before`) stays.
+    /// Shifts the times that were computed from a duration. An absolute time from a caller (`Not-Before`) is unchanged.
     pub(in crate::sqlite) fn shift(&mut self, step: i64, now: UnixMs) -> Result<(), StoreError> {
         let Limits { results_for, failures_for, .. } = self.limits;
         let [result_end, failure_end] =
-            [results_for, failures_for].map(|kept| sql(now.saturating_add(millis(kept))));
+            [results_for, failures_for].map(|retention| sql(now.saturating_add(millis(retention))));
         // A step back may undo a wrong clock at boot, which older rows never saw. So it moves no expiry or deadline of
         // theirs, and only caps what is left of the retention.
         self.atomically(|table| {
@@ -98,10 +98,10 @@ impl Table {
         self.run("UPDATE documents SET expires_at = ?1 WHERE expires_at < ?1", [sql(at)]).map(drop)
     }
 
-    /// Keeps the answers of a batch until all of them can be fetched, and from then on as long as any answer.
+    /// Retains a batch's responses until its last job ends, and for the usual retention after that.
     fn keep_batches(&mut self, now: UnixMs) -> Result<(), StoreError> {
         let batches = {
-            // The plus keeps SQLite from reading all parts of all batches by their index.
+            // The unary plus stops SQLite from scanning the jobs of all batches through the batch index.
             let mut due = self.db.prepare_cached(
                 "SELECT DISTINCT batch FROM jobs WHERE expires_at <= ?1 AND +batch IS NOT NULL LIMIT ?2",
             )?;
@@ -130,7 +130,7 @@ impl Table {
         now: UnixMs,
     ) -> Result<(Option<UnixMs>, Vec<String>), StoreError> {
         let due = params![sql(now), STEP];
-        // What is held may have ended in time elsewhere.
+        // A held job may have finished in time on another member.
         for job in self.jobs("ended_at IS NULL AND cancel_at <= ?1 AND status <> 'held' LIMIT ?2", due)? {
             self.finish(&job, Status::Canceled, &rows::with_attempt(&job, "it timed out", now), now)?;
         }
@@ -138,7 +138,7 @@ impl Table {
             if job.tries >= ATTEMPTS_MAX {
                 self.fail(&job, "the lease of the last attempt expired", now)?;
             } else {
-                self.put_back(&job, "the lease of the attempt expired", now, now)?;
+                self.requeue(&job, "the lease of the attempt expired", now, now)?;
             }
         }
         for job in
@@ -148,15 +148,15 @@ impl Table {
             self.changed(job.id)?;
         }
         self.keep_batches(now)?;
-        let mut files = self.forget_documents("expires_at <= ?1", sql(now))?;
-        let over = self.jobs("expires_at <= ?1 LIMIT ?2", due)?;
-        for job in &over {
+        let mut files = self.delete_documents("expires_at <= ?1", sql(now))?;
+        let expired = self.jobs("expires_at <= ?1 LIMIT ?2", due)?;
+        for job in &expired {
             files.extend(self.delete(job)?);
         }
-        if over.iter().any(|job| job.custom_id.is_some()) {
-            // A batch goes with its last job.
+        if expired.iter().any(|job| job.custom_id.is_some()) {
+            // A batch is deleted with its last job.
             let empty = "kind = ?1 AND number NOT IN (SELECT batch FROM jobs WHERE batch IS NOT NULL)";
-            files.extend(self.forget_documents(empty, Kind::Batch.as_str())?);
+            files.extend(self.delete_documents(empty, Kind::Batch.as_str())?);
         }
         let next: Option<i64> = self.db.query_row(
             "SELECT min(at) FROM (SELECT min(scheduled_at) AS at FROM jobs WHERE status = 'delayed' UNION ALL \
@@ -173,14 +173,14 @@ impl Table {
         Ok((next, files))
     }
 
-    /// Gives some of the file back to the disk where most of it is empty. Says whether there is more to give.
+    /// Runs one step of incremental vacuum if the file is mostly empty. Returns whether another step may be needed.
     fn shrink(&self) -> Result<bool, StoreError> {
         /// Pages that one step moves: 4 MiB.
         const PAGES: i64 = 1024;
         let number = |pragma: &str| self.db.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
         let free = number("freelist_count")?;
         let all = number("page_count")?;
-        // What is left is written to again soon.
+        // A few free pages will soon be reused.
         if free < 4 * PAGES || 2 * free < all || number("auto_vacuum")? == 0 {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! The file of the database: how it is opened, and which format it has.
+//! Opens, checks and migrates the database file.
 
 use std::{path::Path, time::Duration};
 
@@ -12,7 +12,7 @@ const SCHEMA: &str = include_str!("../schema.sql");
 /// The format that this version writes.
 const VERSION: i64 = 4;
 
-/// What makes the second format of the first.
+/// The migration from format 1 to 2.
 const FROM_FIRST: &str = "ALTER TABLE jobs ADD COLUMN change INTEGER NOT NULL DEFAULT 0; \
                           CREATE INDEX jobs_by_change ON jobs (change); \
                           UPDATE jobs SET batch = coalesce((SELECT number FROM documents WHERE kind = 'batch' AND \
@@ -20,11 +20,11 @@ const FROM_FIRST: &str = "ALTER TABLE jobs ADD COLUMN change INTEGER NOT NULL DE
                           UPDATE documents SET expires_at = 9223372036854775807, head = json_set(head, '$.total', \
                           (SELECT count(*) FROM jobs WHERE batch = documents.number)) WHERE kind = 'batch'";
 
-/// What makes the third format of the second.
+/// The migration from format 2 to 3.
 const FROM_SECOND: &str = "ALTER TABLE jobs ADD COLUMN broker TEXT; ALTER TABLE notices ADD COLUMN broker TEXT; \
                            DROP INDEX notices_by_time; CREATE INDEX notices_by_time ON notices (broker, due_at)";
 
-/// What makes the fourth format of the third.
+/// The migration from format 3 to 4.
 const FROM_THIRD: &str = "ALTER TABLE jobs ADD COLUMN copy TEXT; ALTER TABLE jobs ADD COLUMN known_as TEXT; \
                           ALTER TABLE jobs ADD COLUMN copies INTEGER NOT NULL DEFAULT 0; \
                           CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL; \
@@ -37,16 +37,15 @@ const ADDED_COLUMNS: &str = "BEGIN; ALTER TABLE jobs ADD COLUMN webhook_output_o
                              UPDATE jobs SET retried_at = ended_at WHERE ended_at IS NOT NULL AND \
                              seq IN (SELECT seq FROM notices WHERE is_end); COMMIT";
 
-/// The index of the order of waiting jobs, likewise.
+/// The index that orders waiting jobs. It was added within format 4, and earlier releases ignore it.
 const ADDED_INDEX: &str = "CREATE INDEX IF NOT EXISTS jobs_by_source ON jobs \
                            (model, rank, owner, coalesce(broker, batch, ''), seq) WHERE status = 'waiting'";
 
-/// Longest file that is read whole at the start, in bytes, to find damage: a few seconds on a slow card. In a longer one it
-/// shows where it is met.
+/// The largest file that gets an integrity check at startup, in bytes: a few seconds on a slow SD card. In a larger
+/// file, corruption is only detected on access.
 const CHECKED_MAX: u64 = 256 << 20;
 
-/// A second connection, which changes nothing.
-pub(super) fn connect_to_read(path: &Path) -> rusqlite::Result<Connection> {
+pub(super) fn connect_read_only(path: &Path) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(
         path,
         OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
@@ -59,9 +58,9 @@ pub(super) fn connect_to_read(path: &Path) -> rusqlite::Result<Connection> {
 pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> {
     let db = Connection::open(path)?;
     db.set_prepared_statement_cache_capacity(64);
-    // Somebody may be looking into it with `sqlite3`.
+    // An operator may have the file open in `sqlite3`.
     db.busy_timeout(Duration::from_secs(5))?;
-    // In force where the file is new: it becomes shorter again when jobs are deleted.
+    // Lets the file shrink when jobs are deleted. Only takes effect on a new file.
     db.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
     db.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))?;
     db.pragma_update(None, "synchronous", "FULL")?;
@@ -84,7 +83,7 @@ pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> 
     }
     let missing: &[&str] = match version {
         0 => {
-            note_begin(&db, now)?;
+            record_creation_time(&db, now)?;
             &[SCHEMA]
         }
         1 => &[FROM_FIRST, FROM_SECOND, FROM_THIRD],
@@ -103,19 +102,19 @@ pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> 
     Ok(db)
 }
 
-/// Notes when the file is begun, where SQLite has room for a number of the program's own: in seconds.
-fn note_begin(db: &Connection, now: UnixMs) -> rusqlite::Result<()> {
-    // A second later: what was taken just before was in another file.
+/// Stores the file's creation time, in seconds, in SQLite's `application_id`.
+fn record_creation_time(db: &Connection, now: UnixMs) -> rusqlite::Result<()> {
+    // Round up, because a job accepted just before this was in the previous file.
     let seconds = u32::try_from(now / 1000 + 1).unwrap_or(u32::MAX);
     db.pragma_update(None, "application_id", seconds.cast_signed())
 }
 
-pub(super) fn begun_at(db: &Connection) -> rusqlite::Result<UnixMs> {
+pub(super) fn file_created_at(db: &Connection) -> rusqlite::Result<UnixMs> {
     let seconds: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
     Ok(u64::from(seconds.cast_unsigned()) * 1000)
 }
 
-/// Puts the log of a damaged database beside it: the new one would take it for its own.
+/// Moves a damaged database's write-ahead log along with it, so that the new database does not replay it.
 pub(super) fn set_log_aside(path: &Path, aside: &Path) {
     for end in ["-wal", "-shm"] {
         let beside = |path: &Path| {

@@ -1,4 +1,4 @@
-//! What callers read of their jobs.
+//! Job lookups and listings.
 
 use rusqlite::params;
 
@@ -8,11 +8,11 @@ use super::{
 };
 use crate::{Job, JobId, Owner, Page, Position, Status, StoreError};
 
-/// Changes that are looked at in one step, whoever's they are.
+/// The maximum number of changes read per call, before filtering by owner.
 const CHANGES_MAX: i64 = 500;
 
 impl Table {
-    /// A job with its place in the queue.
+    /// Reads a job with its queue position.
     pub(in crate::sqlite) fn get(&mut self, id: JobId) -> Result<Option<Job>, StoreError> {
         let Some(mut job) = self.row(id)? else { return Ok(None) };
         if job.status == Status::Waiting {
@@ -23,14 +23,14 @@ impl Table {
 
     pub(in crate::sqlite) fn list(&self, page: &Page) -> Result<Vec<Job>, StoreError> {
         let Position { created_at, number } = page.behind.unwrap_or(Position::LATEST);
-        let of = if page.owner.is_some() { "owner = ?1" } else { "?1 IS NULL" };
-        let part = if page.batch.is_some() { "batch = ?6" } else { "?6 IS NULL" };
+        let by_owner = if page.owner.is_some() { "owner = ?1" } else { "?1 IS NULL" };
+        let by_batch = if page.batch.is_some() { "batch = ?6" } else { "?6 IS NULL" };
         let only = format!(
-            "{of} AND {part} AND (created_at, number) < (?2, ?3) AND (?5 = '' OR instr(?5, status)) \
+            "{by_owner} AND {by_batch} AND (created_at, number) < (?2, ?3) AND (?5 = '' OR instr(?5, status)) \
              ORDER BY created_at DESC, number DESC LIMIT ?4"
         );
         let batch = page.batch.map(u64::cast_signed);
-        // No state's word is part of another's.
+        // No status name is a substring of another.
         let mut only_in = page.only.iter().map(|status| status.as_str()).collect::<Vec<_>>().join(" ");
         if page.only.contains(&Status::Delayed) {
             only_in.push_str(HELD);
@@ -43,7 +43,7 @@ impl Table {
         Ok(self.jobs("owner = ?1 AND idempotency_key = ?2", params![owner.as_bytes(), key])?.pop())
     }
 
-    /// The jobs of somebody that have not ended.
+    /// Lists an owner's unfinished jobs.
     pub(in crate::sqlite) fn open_jobs(&self, owner: Owner) -> Result<Vec<JobId>, StoreError> {
         let mut open =
             self.db.prepare_cached("SELECT number FROM jobs WHERE owner = ?1 AND ended_at IS NULL")?;
@@ -53,20 +53,20 @@ impl Table {
         Ok(open.collect::<Result<_, _>>()?)
     }
 
-    /// Jobs that changed behind a place, and where to go on.
-    pub(in crate::sqlite) fn changed_behind(
+    /// Returns the jobs that changed after the cursor, and the next cursor.
+    pub(in crate::sqlite) fn changed_after(
         &self,
         owner: Option<Owner>,
-        behind: Option<u64>,
+        cursor: Option<u64>,
     ) -> Result<(Vec<Job>, u64), StoreError> {
         let latest = self.db.query_row("SELECT coalesce(max(change), 0) FROM jobs", (), |row| row.get(0));
         let latest = latest.map(i64::cast_unsigned)?;
-        let Some(behind) = behind else { return Ok((Vec::new(), latest)) };
-        // A time that is later than the last change is "from now on".
-        let behind = behind.min(latest);
+        let Some(cursor) = cursor else { return Ok((Vec::new(), latest)) };
+        // A cursor beyond the latest change means "from now on".
+        let cursor = cursor.min(latest);
         let mut jobs =
-            self.jobs("change > ?1 ORDER BY change LIMIT ?2", params![sql(behind), CHANGES_MAX])?;
-        let seen = jobs.last().map_or(behind, |last| last.change);
+            self.jobs("change > ?1 ORDER BY change LIMIT ?2", params![sql(cursor), CHANGES_MAX])?;
+        let seen = jobs.last().map_or(cursor, |last| last.change);
         jobs.retain(|job| owner.is_none_or(|owner| job.owner == owner));
         Ok((jobs, seen))
     }

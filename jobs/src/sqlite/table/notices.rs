@@ -1,17 +1,17 @@
-//! What is to be told of jobs, and to whom.
+//! The outbox of job notifications, for webhooks and brokers.
 
 use rusqlite::{Params, params};
 
 use super::{JOB, Table, rows, rows::sql};
 use crate::{JobId, Notice, Owner, PendingWebhook, StoreError, UnixMs};
 
-/// Notices that are given at one time.
+/// The maximum number of notices claimed at once.
 const STEP: i64 = 8;
 
-/// Notices that are looked at in one search for new webhooks.
+/// The maximum number of notices read per scan for new webhooks.
 const SCAN_STEP: i64 = 1000;
 
-/// Characters of a URL that are enough to tell receivers apart.
+/// The length of the URL prefix that is enough to distinguish receivers.
 const URL_CHARS_MAX: i64 = 1024;
 
 impl Table {
@@ -22,9 +22,9 @@ impl Table {
         Ok(owners.iter().filter_map(|owner| Owner::from_bytes(owner)).collect())
     }
 
-    /// Notes that a job runs or has ended, for who wants to be told.
+    /// Queues a notice that a job has started or ended, if its webhook subscribes to that event.
     pub(super) fn notify(&mut self, id: JobId, is_end: bool, now: UnixMs) -> Result<(), StoreError> {
-        let wants = if is_end {
+        let is_subscribed = if is_end {
             "webhook_at_end AND (NOT webhook_output_only OR status = 'succeeded')"
         } else {
             "webhook_at_start AND attempt = 1"
@@ -32,7 +32,7 @@ impl Table {
         self.run(
             &format!(
                 "INSERT INTO notices (seq, is_end, due_at, broker) SELECT seq, ?2, ?3, broker FROM jobs \
-                 WHERE number = ?1 AND webhook IS NOT NULL AND {wants}"
+                 WHERE number = ?1 AND webhook IS NOT NULL AND {is_subscribed}"
             ),
             params![id.number.cast_signed(), is_end, sql(now)],
         )?;
@@ -69,7 +69,7 @@ impl Table {
         &self,
         mut after: i64,
     ) -> Result<(Vec<PendingWebhook>, i64), StoreError> {
-        // Those of brokers are read too, so that the next call starts behind them.
+        // Broker notices are read too, so that the cursor advances past them.
         let mut added = self.db.prepare_cached(
             "SELECT id, iif(notices.broker IS NULL, substr(webhook, 1, ?3), NULL), due_at \
              FROM notices CROSS JOIN jobs USING (seq) WHERE id > ?1 ORDER BY id LIMIT ?2",
@@ -96,12 +96,12 @@ impl Table {
     }
 
     /// Reads notices as they are for their next attempt.
-    fn read_notices(&self, only: &str, params: impl Params) -> Result<Vec<Notice>, StoreError> {
-        let of_job: Vec<_> = JOB.split(", ").map(|column| format!("jobs.{column}")).collect();
+    fn read_notices(&self, filter: &str, params: impl Params) -> Result<Vec<Notice>, StoreError> {
+        let job_columns: Vec<_> = JOB.split(", ").map(|column| format!("jobs.{column}")).collect();
         let mut found = self.db.prepare_cached(&format!(
             "SELECT {}, webhook, retried_at, notices.id, is_end, notices.attempts AS told \
-             FROM notices JOIN jobs USING (seq) WHERE {only}",
-            of_job.join(", ")
+             FROM notices JOIN jobs USING (seq) WHERE {filter}",
+            job_columns.join(", ")
         ))?;
         let found = found.query_map(params, |row| {
             Ok(Notice {

@@ -1,4 +1,4 @@
-//! What jobs send and get, in rows or in files beside them.
+//! The requests and responses of jobs, stored in rows or in separate files.
 
 use rusqlite::{OptionalExtension as _, params};
 
@@ -75,17 +75,17 @@ impl Table {
         self.put("answers", seq, &AnswerHead::of(answer), body)
     }
 
-    /// Deletes what a job sends or has got, and gives the file that it was in.
-    pub(super) fn forget(&mut self, table: &str, id: JobId) -> Result<Vec<String>, StoreError> {
+    /// Deletes a job's request or response, and returns its body file, if any.
+    pub(super) fn delete_payload(&mut self, table: &str, id: JobId) -> Result<Vec<String>, StoreError> {
         let delete = format!(
             "DELETE FROM {table} WHERE seq = (SELECT seq FROM jobs WHERE number = ?1) RETURNING file, bytes"
         );
-        let gone: Option<(Option<String>, i64)> = self
+        let deleted: Option<(Option<String>, i64)> = self
             .db
             .prepare_cached(&delete)?
             .query_row([id.number.cast_signed()], |row| Ok((row.get(0)?, row.get(1)?)))
             .optional()?;
-        let Some((file, bytes)) = gone else { return Ok(Vec::new()) };
+        let Some((file, bytes)) = deleted else { return Ok(Vec::new()) };
         self.used.bytes = self.used.bytes.saturating_sub(bytes.cast_unsigned());
         Ok(file.into_iter().collect())
     }

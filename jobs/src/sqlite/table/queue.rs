@@ -1,10 +1,10 @@
-//! The way of a job: handed in, run, ended.
+//! The lifecycle of a job: submission, attempts and completion.
 
 use aws_lc_rs::digest;
 use rusqlite::{OptionalExtension as _, params};
 
 use super::{
-    Body, Copied, Table, Written, millis,
+    Body, Copied, FileGuard, Table, millis,
     rows::{self, sql},
 };
 use crate::{
@@ -18,12 +18,12 @@ impl Table {
         id: JobId,
         job: &NewJob,
         copied: Option<&Copied>,
-        (body, written): (Body, Written),
+        (body, written): (Body, FileGuard),
         now: UnixMs,
     ) -> Result<Job, StoreError> {
         let fingerprint = job.idempotency_key.as_ref().map(|_| fingerprint(&job.request));
         if let Some(key) = &job.idempotency_key
-            && let Some((number, before)) = self.named(&job.owner, key)?
+            && let Some((number, before)) = self.by_key(&job.owner, key)?
         {
             let id = JobId { member: self.member, number };
             if fingerprint != Some(before) {
@@ -70,21 +70,21 @@ impl Table {
             table.used.jobs += 1;
             table.written.push(written);
             if let Some(copied) = copied {
-                table.note_copy(id, copied)?;
+                table.record_copy(id, copied)?;
             }
-            table.shown(id)
+            table.queue_broadcast(id)
         })
     }
 
-    /// The job that a caller has named so, and the fingerprint of its request.
-    pub(super) fn named(&self, owner: &Owner, key: &str) -> Result<Option<(u64, [u8; 32])>, StoreError> {
-        let mut named = self.db.prepare_cached(
+    /// Looks up an idempotency key, and returns the job's number and its request's fingerprint.
+    pub(super) fn by_key(&self, owner: &Owner, key: &str) -> Result<Option<(u64, [u8; 32])>, StoreError> {
+        let mut by_key = self.db.prepare_cached(
             "SELECT number, fingerprint FROM jobs WHERE owner = ?1 AND idempotency_key = ?2",
         )?;
-        let named = named.query_row(params![owner.as_bytes(), key], |row| {
+        let by_key = by_key.query_row(params![owner.as_bytes(), key], |row| {
             Ok((row.get::<_, i64>(0)?.cast_unsigned(), row.get::<_, [u8; 32]>(1)?))
         });
-        Ok(named.optional()?)
+        Ok(by_key.optional()?)
     }
 
     pub(in crate::sqlite) fn claim(
@@ -124,7 +124,7 @@ impl Table {
         &mut self,
         ticket: Ticket,
         ended: &Ended,
-        body: Option<(Body, Written)>,
+        body: Option<(Body, FileGuard)>,
         now: UnixMs,
     ) -> Result<Job, StoreError> {
         let job = self.row(ticket.id)?;
@@ -148,7 +148,7 @@ impl Table {
                     table.finish(job, Status::Succeeded, &job_attempts(job), now)?;
                 }
                 Ended::Failed { reason, .. } => table.fail(job, reason, now)?,
-                Ended::Again { reason, at } => table.put_back(job, reason, *at, now)?,
+                Ended::Again { reason, at } => table.requeue(job, reason, *at, now)?,
                 Ended::NotRun { at } => table.defer(job, *at)?,
             }
             table.row(job.id)?.ok_or_else(|| StoreError::Broken("a job vanished".to_owned()))
@@ -163,7 +163,7 @@ impl Table {
         self.row(id)
     }
 
-    /// Gives the job, and the files that nobody needs any more.
+    /// Requeues a failed or cancelled job. Returns the job, and the files to delete.
     pub(in crate::sqlite) fn retry(
         &mut self,
         id: JobId,
@@ -174,8 +174,8 @@ impl Table {
             return Ok(Some((job, Vec::new())));
         }
         self.atomically(|table| {
-            let files = table.forget("answers", id)?;
-            // Its tries count anew; what came of them stays.
+            let files = table.delete_payload("answers", id)?;
+            // The attempt count restarts, but the history is kept.
             table.run(
                 "UPDATE jobs SET status = 'waiting', attempts_before = attempt, ended_at = NULL, expires_at = NULL, \
                  cancel_at = NULL, scheduled_at = ?2, retried_at = max(?2, retried_at + 1), \
@@ -186,8 +186,8 @@ impl Table {
         })
     }
 
-    /// Back into the queue, for another try.
-    pub(super) fn put_back(
+    /// Records a failed attempt, and requeues the job for the time `at`.
+    pub(super) fn requeue(
         &mut self,
         job: &Job,
         reason: &str,
@@ -207,7 +207,7 @@ impl Table {
         self.changed(job.id).map(drop)
     }
 
-    /// Back into the queue, as if nothing had been.
+    /// Requeues a job without counting the attempt.
     fn defer(&mut self, job: &Job, at: UnixMs) -> Result<(), StoreError> {
         self.run(
             "UPDATE jobs SET status = 'delayed', scheduled_at = ?2, attempts_before = attempts_before + 1, \
@@ -228,7 +228,8 @@ impl Table {
         attempts: &str,
         now: UnixMs,
     ) -> Result<(), StoreError> {
-        let kept = if status == Status::Failed { self.limits.failures_for } else { self.limits.results_for };
+        let retention =
+            if status == Status::Failed { self.limits.failures_for } else { self.limits.results_for };
         self.run(
             "UPDATE jobs SET status = ?2, ended_at = ?3, expires_at = ?4, attempts = ?5, lease_until = NULL, \
              copy = CASE copy WHEN 'put' THEN 'again' ELSE iif(copy IS NULL, NULL, 'end') END \
@@ -237,7 +238,7 @@ impl Table {
                 job.id.number.cast_signed(),
                 status.as_str(),
                 sql(now),
-                sql(now.saturating_add(millis(kept))),
+                sql(now.saturating_add(millis(retention))),
                 attempts
             ],
         )?;
@@ -246,7 +247,8 @@ impl Table {
     }
 
     pub(super) fn delete(&mut self, job: &Job) -> Result<Vec<String>, StoreError> {
-        let files = [self.forget("requests", job.id)?, self.forget("answers", job.id)?].concat();
+        let files =
+            [self.delete_payload("requests", job.id)?, self.delete_payload("answers", job.id)?].concat();
         self.run(
             "DELETE FROM notices WHERE seq = (SELECT seq FROM jobs WHERE number = ?1)",
             [job.id.number.cast_signed()],
@@ -257,7 +259,7 @@ impl Table {
     }
 }
 
-/// What makes two requests the same: not their headers, which proxies change.
+/// Hashes a request for idempotency checks. Headers are excluded, because proxies change them.
 fn fingerprint(request: &Request) -> [u8; 32] {
     let mut hash = digest::Context::new(&digest::SHA256);
     for part in [request.method.as_bytes(), b" ", request.target.as_bytes(), b"\n", &request.body] {

@@ -16,18 +16,18 @@ const SOURCE: &str = "coalesce(broker, batch, '')";
 /// The waiting jobs of model `?1`.
 const WAITING: &str = "jobs INDEXED BY jobs_by_source WHERE status = 'waiting' AND model = ?1";
 
-/// Most cursors that are kept. Beyond it, all rounds begin again.
+/// The maximum number of cursors. Beyond it, all are reset.
 const CURSORS_MAX: usize = 16_384;
 
-/// Most jobs that are counted before one in the queue, so that a long queue slows no response.
+/// The cap on a reported queue position, so that a long queue does not slow down responses.
 const AHEAD_MAX: i64 = 10_000;
 
-/// Who had the latest turn.
+/// The round-robin cursors.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
-    /// By model and rank.
+    /// The owner served last, by model and rank.
     owners: BTreeMap<(String, i64), Vec<u8>>,
-    /// By model, rank and owner.
+    /// The source served last, by model, rank and owner.
     sources: BTreeMap<(String, i64, Vec<u8>), Value>,
 }
 
@@ -83,10 +83,10 @@ impl Table {
         Ok(count.cast_unsigned())
     }
 
-    /// Returns the first waiting job that matches. `only` ends with the start of the order.
-    fn first(&self, only: &str, params: impl Params) -> Result<Option<Waiting>, StoreError> {
+    /// Returns the first waiting job that matches. `filter` must end with the start of an `ORDER BY` clause.
+    fn first(&self, filter: &str, params: impl Params) -> Result<Option<Waiting>, StoreError> {
         let select =
-            format!("SELECT number, rank, owner, {SOURCE} FROM {WAITING} {only}, {SOURCE}, seq LIMIT 1");
+            format!("SELECT number, rank, owner, {SOURCE} FROM {WAITING} {filter}, {SOURCE}, seq LIMIT 1");
         let first = self.db.prepare_cached(&select)?.query_row(params, |row| {
             Ok(Waiting { number: row.get(0)?, rank: row.get(1)?, owner: row.get(2)?, source: row.get(3)? })
         });
