@@ -17,32 +17,37 @@ use serde_json::{Map, Value};
 use crate::services::Shard;
 pub use routes::answer;
 
-type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
+type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
-/// The member's side. The gateway has checked the caller.
+/// The commissioning backend, which the member implements. The gateway has already authorised the caller.
 pub trait Commissioning: Send + Sync {
-    fn call(&self, call: Call, engineer: Engineer) -> Later<'_, Value>;
+    fn call(&self, call: Call, engineer: Engineer) -> BackendFuture<'_, Value>;
 
-    /// Returns an image file, or why the camera gives none.
+    /// Captures a test image, and returns the file or the camera's failure.
     fn test_camera(
         &self,
         change: StationChange,
         engineer: Engineer,
-    ) -> Later<'_, Result<Bytes, CameraFailure>>;
+    ) -> BackendFuture<'_, Result<Bytes, CameraFailure>>;
 
-    /// Stores an image to teach from, and returns its id. `record` is where it came from.
-    fn add_image(&self, of: OfRecipe, label: Label, record: Option<String>, file: Bytes)
-    -> Later<'_, String>;
+    /// Stores a teaching image, and returns its id. `record` is the id of the record that it was taken from.
+    fn add_image(
+        &self,
+        of: OfRecipe,
+        label: Label,
+        record: Option<String>,
+        file: Bytes,
+    ) -> BackendFuture<'_, String>;
 
-    fn image(&self, of: OfRecipe, id: String) -> Later<'_, Option<Bytes>>;
+    fn image(&self, of: OfRecipe, id: String) -> BackendFuture<'_, Option<Bytes>>;
 
-    /// The heat map of a record's image, by the version that judged it.
-    fn heatmap(&self, record: Record, image: Bytes) -> Later<'_, Value>;
+    /// Computes the heat map of a record's image, with the model version that judged it.
+    fn heatmap(&self, record: Record, image: Bytes) -> BackendFuture<'_, Value>;
 
-    fn put_backbone(&self, file: Bytes) -> Later<'_, ()>;
+    fn put_backbone(&self, file: Bytes) -> BackendFuture<'_, ()>;
 }
 
-/// Who calls.
+/// The caller of a commissioning method.
 #[derive(Clone, Debug)]
 pub struct Engineer {
     /// The key's name, id and address, for the history.
@@ -51,14 +56,14 @@ pub struct Engineer {
     pub has_passphrase: bool,
 }
 
-/// One of a fixed set of failures.
+/// A camera failure, whose code is one of a fixed set.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct CameraFailure {
     pub code: String,
     pub message: String,
 }
 
-/// A call with its params.
+/// A commissioning call with its params.
 #[derive(Debug)]
 pub enum Call {
     GetSettings(OfStation),
@@ -120,17 +125,17 @@ pub struct StationChange {
     pub settings: Map<String, Value>,
     /// The revision that is changed; `None` for a new station.
     pub revision: Option<String>,
-    /// `None` keeps the stored one, and an empty one removes it.
+    /// The camera's password. `None` keeps the stored one, and an empty string removes it.
     pub password: Option<Secret>,
-    /// Likewise.
+    /// The camera's certificate. `None` keeps the stored one, and an empty string removes it.
     pub certificate: Option<Secret>,
-    /// By the number of a recipe: the id of the taught result that it gets as its version.
+    /// The id of the teaching result that becomes each recipe's model version, by recipe number.
     #[serde(default)]
     pub taught: BTreeMap<String, String>,
-    /// Whether it is applied even if a NOK becomes OK, or nothing was compared.
+    /// Whether to apply the change even if a NOK becomes OK, or nothing was compared.
     #[serde(default)]
     pub accept: bool,
-    /// Whether a review compares anew.
+    /// Whether a review runs its comparison again.
     #[serde(default)]
     pub fresh: bool,
 }
@@ -149,7 +154,7 @@ pub struct Labelling {
     #[serde(default)]
     pub recipe: u16,
     pub images: Vec<String>,
-    /// `None` deletes them, and so must be given.
+    /// The new label. `None` deletes the images, so the field is required.
     #[serde(deserialize_with = "Option::deserialize")]
     pub label: Option<Label>,
 }
@@ -161,7 +166,7 @@ pub struct TeachParams {
     #[serde(default)]
     pub recipe: u16,
     pub model: ModelName,
-    /// `None` for the recipe's, and empty for the whole image.
+    /// The image region: `None` for the recipe's region, and empty for the whole image.
     pub region: Option<Vec<u32>>,
     pub size: Option<u32>,
     /// `None` leaves a check as the serving version has it, or at its default.
@@ -179,7 +184,7 @@ pub struct PublishParams {
     #[serde(default)]
     pub recipe: u16,
     pub threshold: Option<f64>,
-    /// Whether it may take over from a model of the same name.
+    /// Whether the model may replace one of the same name.
     #[serde(default)]
     pub replace: bool,
 }
@@ -191,7 +196,7 @@ pub enum Label {
     Bad,
 }
 
-/// A text that no log may show.
+/// A string that must never be logged.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Secret(pub String);
 

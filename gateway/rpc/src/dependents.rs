@@ -18,22 +18,22 @@ use crate::{
     stations::{self, StationList},
 };
 
-/// Longest wait for the other gateways' stations.
+/// The timeout for listing the stations of other gateways.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WARNING: HeaderName = HeaderName::from_static("x-lineside-warning");
 
-/// Most such headers: proxies limit the size of a response's head.
+/// The maximum number of warning headers, since proxies limit the size of a response head.
 const HEADERS_MAX: usize = 16;
 
-/// Those of one model.
+/// The dependents of one model.
 #[derive(Debug, Default)]
 pub struct Dependents {
-    /// Each with the version that its step pins.
+    /// The dependent pipelines, each with the version that its step pins.
     pub pipelines: BTreeSet<(ModelName, Option<ModelVersion>)>,
-    /// Each as a message names it, with the pipeline through which it depends.
+    /// The display names of the dependent stations and recipes, each with the pipeline through which it depends.
     pub stations: Vec<(String, Option<ModelName>)>,
-    /// Of those that use the model itself, by the same names.
+    /// The recipes that use the model directly, keyed by the names in `stations`.
     pub recipes: BTreeMap<String, Use>,
 }
 
@@ -41,14 +41,14 @@ pub struct Dependents {
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Use {
-    /// The version that it pins.
+    /// The version that the recipe pins.
     pub version: Option<u64>,
-    /// What the model gets of an image.
+    /// The image region that is passed to the model.
     pub region: Option<[u32; 4]>,
 }
 
 impl Dependents {
-    /// Leaves out the pipelines and recipes that pin a version which is not `affected`.
+    /// Finds the dependents of `model`, except pipelines and recipes that pin a version which is not `affected`.
     pub fn find(
         model: &ModelName,
         affected: impl Fn(ModelVersion) -> bool,
@@ -80,9 +80,9 @@ impl Dependents {
                 // An earlier release lists only the station's region.
                 let details =
                     station.get("recipe_details").and_then(|all| all.get(number)).and_then(Value::as_object);
-                let how = Use::deserialize(details.unwrap_or(station)).unwrap_or_default();
-                if used == model.as_str() && how.version.map(ModelVersion).is_none_or(&affected) {
-                    found.recipes.insert(name.clone(), how);
+                let usage = Use::deserialize(details.unwrap_or(station)).unwrap_or_default();
+                if used == model.as_str() && usage.version.map(ModelVersion).is_none_or(&affected) {
+                    found.recipes.insert(name.clone(), usage);
                     found.stations.push((name, None));
                 } else if pipeline.is_some() {
                     found.stations.push((name, pipeline.cloned()));
@@ -92,7 +92,7 @@ impl Dependents {
         found
     }
 
-    /// Those that the caller may know of.
+    /// Finds the dependents of `model` that are visible to the caller.
     pub(crate) async fn of(shard: &Shard, caller: &Caller, model: &ModelName) -> Self {
         let stations = if shard.shared.auth.allows(caller, Permission::Statistics, None) {
             stations::list(shard, caller, Instant::now() + LIST_TIMEOUT).await
@@ -104,7 +104,7 @@ impl Dependents {
         found
     }
 
-    /// Each one once, as a message names it.
+    /// Returns the display names of all dependents, without duplicates.
     pub fn names(&self) -> Vec<String> {
         let mut names = Vec::from_iter(self.pipelines.iter().map(|(name, _)| format!("the pipeline {name}")));
         names.dedup();
@@ -116,12 +116,12 @@ impl Dependents {
         self.names().into_iter().map(|name| format!("{name} depends on {model}")).collect()
     }
 
-    /// Those that a rollback would leave without a usable model, a sentence each.
+    /// Returns a sentence for each dependent that a rollback would leave without a usable model.
     pub fn broken_by(&self, model: &ModelName, check: &RollbackCheck) -> Vec<String> {
         let trial = check.trial.clone().unwrap_or_default();
         let needs = |why: &str| format!("needs {model}, whose version {} {why}", check.version);
-        let is_mute = trial.verdicts.as_ref().is_some_and(Vec::is_empty);
-        let unusable = trial.unusable.as_deref().or(is_mute.then_some("gives no verdict")).map(needs);
+        let no_verdict = trial.verdicts.as_ref().is_some_and(Vec::is_empty);
+        let unusable = trial.unusable.as_deref().or(no_verdict.then_some("gives no verdict")).map(needs);
         let (mut sentences, mut broken) = (Vec::new(), BTreeSet::new());
         for (name, pin) in &self.pipelines {
             let misfit = || trial.misfit.as_deref()?.split_once(&format!("the pipeline {name}: "));
@@ -135,7 +135,7 @@ impl Dependents {
                 sentences.push(format!("the pipeline {name} {why}"));
             }
         }
-        let other_words = || Some(needs(&format!("says {}", trial.verdicts.as_ref()?.join(" or "))));
+        let other_verdicts = || Some(needs(&format!("says {}", trial.verdicts.as_ref()?.join(" or "))));
         for (name, pipeline) in &self.stations {
             let why = match pipeline {
                 Some(pipeline) => {
@@ -148,7 +148,7 @@ impl Dependents {
                         .then(|| format!("pins {model} version {pin}")),
                     Use { region, .. } => {
                         let other_region = || Some(needs(&trial.framing?.misfit(region)?));
-                        unusable.clone().or_else(other_words).or_else(other_region)
+                        unusable.clone().or_else(other_verdicts).or_else(other_region)
                     }
                 },
             };
@@ -158,7 +158,7 @@ impl Dependents {
     }
 }
 
-/// Names the dependents of a model that a request has changed, each in a header of its response.
+/// Adds a warning header for each dependent of the model that a successful request has changed.
 pub async fn warn(shard: &Shard, caller: &Caller, model: &str, mut response: HttpResponse) -> HttpResponse {
     if let Some(model) = model.parse().ok().filter(|_| response.status.is_success()) {
         let warnings = Dependents::of(shard, caller, &model).await.warnings(&model);

@@ -1,4 +1,4 @@
-//! What the gateway says of its methods: an OpenRPC document, made out of the table of methods and the table of faults.
+//! The gateway's OpenRPC document, generated from the method table and the fault codes.
 
 mod commissioning;
 mod manage;
@@ -17,13 +17,13 @@ pub use stations::station_schemas;
 /// The version of OpenRPC that the document is written in.
 const OPENRPC: &str = "1.3.2";
 
-/// The document, as it is sent.
+/// Returns the serialised OpenRPC document.
 pub fn document() -> &'static str {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| made().to_string());
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| build().to_string());
     &DOCUMENT
 }
 
-fn made() -> Value {
+fn build() -> Value {
     let methods: Vec<_> = rows().map(method).collect();
     let errors: Map<_, _> =
         FaultCode::ALL.iter().map(|code| (code.name().to_owned(), error(*code))).collect();
@@ -83,7 +83,7 @@ fn reference(schema: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{schema}")})
 }
 
-/// What the error object of a fault says when nothing else is known; `data` may also say `retry_after_ms`.
+/// Returns the default error object of a fault code. In a response, `data` may also contain `retry_after_ms`.
 fn error(code: FaultCode) -> Value {
     json!({
         "code": code.number(),
@@ -98,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// Every schema that a value refers to.
+    /// Collects every `$ref` target in `value`.
     fn references(value: &Value, found: &mut BTreeSet<String>) {
         match value {
             Value::Object(members) => members.iter().for_each(|(name, value)| match value.as_str() {
@@ -112,19 +112,19 @@ mod tests {
 
     #[test]
     fn the_document_has_every_method_and_fault_and_refers_to_nothing_that_is_not_there() {
-        let document = made();
+        let document = build();
         let names: Vec<_> = document["methods"].as_array().expect("methods").iter().collect();
         let names: Vec<_> = names.iter().map(|method| method["name"].as_str().expect("a name")).collect();
         assert_eq!(names, rows().map(|row| row.name).collect::<Vec<_>>());
 
         let mut found = BTreeSet::new();
         references(&document, &mut found);
-        let mut there = BTreeSet::new();
+        let mut defined = BTreeSet::new();
         for part in ["schemas", "errors"] {
             let parts = document["components"][part].as_object().expect("an object");
-            there.extend(parts.keys().map(|name| format!("#/components/{part}/{name}")));
+            defined.extend(parts.keys().map(|name| format!("#/components/{part}/{name}")));
         }
-        assert_eq!(found, there, "each is there, and each is used");
+        assert_eq!(found, defined, "each is there, and each is used");
         for (name, error) in document["components"]["errors"].as_object().expect("errors") {
             let code = FaultCode::ALL.iter().find(|code| code.name() == name).expect("a fault");
             assert_eq!(error["code"], code.number());
@@ -133,6 +133,6 @@ mod tests {
 
     #[test]
     fn the_document_is_what_is_sent() {
-        assert_eq!(serde_json::from_str::<Value>(document()).expect("JSON"), made());
+        assert_eq!(serde_json::from_str::<Value>(document()).expect("JSON"), build());
     }
 }

@@ -1,4 +1,4 @@
-//! What all open pages are told: made once a second, while somebody looks, and not once for each of them.
+//! The web UI's live feed. While it has subscribers, one snapshot per second is built and shared by all of them.
 
 mod activity;
 mod machines;
@@ -37,28 +37,27 @@ use self::{
 };
 use crate::services::{Services, Shard};
 
-/// How often pages are told, unless something happened.
-const EVERY: Duration = Duration::from_secs(1);
+/// The interval between snapshots while the cluster does not change.
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shortest time between two snapshots: a restarting cluster changes many times a second, and nobody reads so fast.
-const EVERY_MIN: Duration = Duration::from_millis(250);
+/// The minimum interval between snapshots. A restarting cluster changes faster than a user can read.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-/// What one page is sent in a second at most, in bytes: a large cluster is told less often.
+/// The bandwidth limit per subscriber. The snapshots of a large cluster are sent less often.
 const BYTES_PER_SECOND: usize = 256 << 10;
 
-/// How often other gateways are asked what they did, and machines how loaded they are.
-const OTHERS_EVERY: Duration = Duration::from_secs(2);
+/// The interval for polling the activity of other gateways and the load of machines.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long they may take.
-const OTHERS_WITHIN: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where pages get their news from.
+/// The source of the web UI's live updates.
 #[derive(Default)]
 pub struct Feed {
     latest: watch::Sender<Option<Arc<Snapshot>>>,
-    /// Rings for the first page, which is not to wait.
-    wanted: Notify,
-    others_wanted: Notify,
+    /// Wakes the publisher, so that a new subscriber need not wait for its first snapshot.
+    wake_publisher: Notify,
+    wake_poller: Notify,
     activity: Mutex<Activity>,
     others: Mutex<ActivityResult>,
     machines: Mutex<Machines>,
@@ -74,28 +73,28 @@ pub(crate) struct Snapshot {
     models: Vec<ModelInfo>,
     activity: ActivityResult,
     upstreams: UpstreamReport,
-    /// The number of the latest request here.
+    /// The sequence number of this gateway's latest request.
     requests: u64,
-    /// The parts for callers who may see every model.
-    all_members: Part,
-    all_diagnostics: Part,
-    all_models: Part,
-    all_activity: Part,
-    all_upstreams: Part,
-    machines: Part,
-    path: Part,
-    redundancy: Part,
+    /// The `all_` sections are for callers that may see every model.
+    all_members: Section,
+    all_diagnostics: Section,
+    all_models: Section,
+    all_activity: Section,
+    all_upstreams: Section,
+    machines: Section,
+    path: Section,
+    redundancy: Section,
 }
 
-/// A part of the news as JSON, and what tells it from the one before.
-struct Part {
+/// A section of an update as JSON, with a hash for change detection.
+struct Section {
     text: Box<RawValue>,
     hash: u64,
 }
 
-/// What one page was told last: it is not told the same again.
+/// What a subscriber was last sent, mostly as hashes, so that unchanged sections can be omitted.
 #[derive(Default)]
-pub(crate) struct SentParts {
+pub(crate) struct SentSections {
     may: Option<Vec<&'static str>>,
     members: u64,
     diagnostics: u64,
@@ -109,15 +108,15 @@ pub(crate) struct SentParts {
     jobs: u64,
 }
 
-/// News for one page: what has changed, as far as its caller may see it.
+/// An update for one subscriber: the sections that have changed, restricted to its caller's scope.
 #[derive(Serialize)]
-pub(crate) struct News {
+pub(crate) struct Update {
     /// The gateway's clock, in milliseconds since 1970.
     at: u64,
-    /// The methods that change something, and that the caller may call.
+    /// The mutating methods that the caller may call.
     #[serde(skip_serializing_if = "Option::is_none")]
     may: Option<Vec<&'static str>>,
-    /// What each task takes, and its route.
+    /// The inputs and route of each task.
     #[serde(skip_serializing_if = "Option::is_none")]
     tasks: Option<&'static [&'static TaskSpec]>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,20 +139,20 @@ pub(crate) struct News {
     /// What the cluster would lack without each member. It names models and stations, so a scoped key gets none.
     #[serde(skip_serializing_if = "Option::is_none")]
     redundancy: Option<Box<RawValue>>,
-    /// Another number whenever `requests.list` has something new.
+    /// Changes whenever `requests.list` has a new entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests: Option<u64>,
-    /// Another number whenever a job of anybody has changed, at whichever gateway.
+    /// Changes whenever any caller's job changes, at any gateway.
     #[serde(skip_serializing_if = "Option::is_none")]
     jobs: Option<u64>,
 }
 
 impl Feed {
-    /// Snapshots from now on.
+    /// Subscribes to snapshots, and wakes the loops that produce them.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
         let snapshots = self.latest.subscribe();
-        self.wanted.notify_one();
-        self.others_wanted.notify_one();
+        self.wake_publisher.notify_one();
+        self.wake_poller.notify_one();
         snapshots
     }
 
@@ -162,10 +161,10 @@ impl Feed {
     }
 }
 
-/// What this gateway's callers had models do in the last hour.
+/// Returns this gateway's model activity in the last hour.
 pub(crate) fn own_activity(services: &Services) -> ActivityResult {
     let activity = services.feed.activity.lock().unwrap_or_else(PoisonError::into_inner);
-    let models = activity.show(services.shared.metrics.totals(), Instant::now());
+    let models = activity.report(services.shared.metrics.totals(), Instant::now());
     let parts = services.shared.metrics.quality.recent(Instant::now());
     ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()), parts }
 }
@@ -177,14 +176,14 @@ fn all_activity(services: &Services) -> ActivityResult {
     all
 }
 
-/// Keeps the last hour, and tells the pages that are open. Never ends.
+/// Records the last hour's activity and publishes snapshots to subscribers. Never completes.
 pub fn run(shard: &Shard) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
-        tokio::join!(tell(shard), ask_others(shard));
+        tokio::join!(publish(shard), poll_members(shard));
     })
 }
 
-async fn tell(shard: &Shard) {
+async fn publish(shard: &Shard) {
     let (Gateway { cluster, shared, .. }, feed) = (&**shard, &shard.services.feed);
     let mut changes = cluster.changes();
     let mut read_at = Instant::now();
@@ -192,7 +191,7 @@ async fn tell(shard: &Shard) {
     loop {
         let now = Instant::now();
         let since = now - refilled_at;
-        if EVERY <= since {
+        if INTERVAL <= since {
             let seconds = u32::try_from(since.as_secs()).unwrap_or(u32::MAX);
             shared.recent.refill(seconds);
             shared.tracer.refill(seconds);
@@ -203,65 +202,65 @@ async fn tell(shard: &Shard) {
             read_at = now;
         }
         if !feed.is_watched() {
-            // What happened before the first page looks is in the counters.
+            // No snapshot is needed: the counters cover the time before the first subscriber.
             tokio::select! {
                 () = sleep_until(read_at + TICK) => {}
-                () = feed.wanted.notified() => {}
+                () = feed.wake_publisher.notified() => {}
             }
             continue;
         }
         let snapshot = Snapshot::of(shard);
         let bytes = snapshot.all_members.text.get().len() + snapshot.all_activity.text.get().len();
         feed.latest.send_replace(Some(Arc::new(snapshot)));
-        let every = EVERY.max(EVERY * u32::try_from(bytes / BYTES_PER_SECOND).unwrap_or(u32::MAX));
-        sleep(EVERY_MIN.max(every / 4)).await;
+        let interval = INTERVAL.max(INTERVAL * u32::try_from(bytes / BYTES_PER_SECOND).unwrap_or(u32::MAX));
+        sleep(INTERVAL_MIN.max(interval / 4)).await;
         let changed = async {
             match &mut changes {
-                // Fails only when the cluster is gone, and then this ends, too.
+                // Fails only when the cluster is dropped, which also ends this task.
                 Some(changes) => drop(changes.changed().await),
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = sleep_until(now + every) => {}
+            () = sleep_until(now + interval) => {}
             () = changed => {}
-            () = feed.wanted.notified() => {}
+            () = feed.wake_publisher.notified() => {}
         }
     }
 }
 
-async fn ask_others(shard: &Shard) {
+async fn poll_members(shard: &Shard) {
     let feed = &shard.services.feed;
     loop {
         if !feed.is_watched() {
-            feed.others_wanted.notified().await;
+            feed.wake_poller.notified().await;
         }
-        let asked_at = Instant::now();
+        let polled_at = Instant::now();
         let readings = async {
             let Some(management) = shard.cluster.management() else { return };
-            let readings = management.readings(asked_at + OTHERS_WITHIN).await;
-            feed.machines.lock().unwrap_or_else(PoisonError::into_inner).add(readings, asked_at);
+            let readings = management.readings(polled_at + POLL_TIMEOUT).await;
+            feed.machines.lock().unwrap_or_else(PoisonError::into_inner).add(readings, polled_at);
         };
         let redundancy = async {
             let Some(management) = shard.cluster.management() else { return };
-            let losses = management.redundancy(asked_at + OTHERS_WITHIN, shard.shared.now_ms() / 1000).await;
+            let losses = management.redundancy(polled_at + POLL_TIMEOUT, shard.shared.now_ms() / 1000).await;
             *feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner) = losses;
         };
         let gateways = async {
-            // Read in the same round as the others, so that their shares compare.
+            // Read in the same round as the other gateways, so that their shares are comparable.
             let own = (shard.cluster.status().answered_by, shard.shared.metrics.load());
-            let others = shard.cluster.gateway_loads(asked_at + OTHERS_WITHIN).await;
+            let others = shard.cluster.gateway_loads(polled_at + POLL_TIMEOUT).await;
             *feed.gateways.lock().unwrap_or_else(PoisonError::into_inner) =
                 others.into_iter().chain([own]).collect();
         };
         let (others, (), (), ()) =
-            tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings, redundancy, gateways);
+            tokio::join!(shard.cluster.activity(polled_at + POLL_TIMEOUT), readings, redundancy, gateways);
         *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
-        sleep(OTHERS_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-impl Part {
+impl Section {
     fn new<T: Serialize>(value: &T) -> Self {
         let text = to_raw_value(value).expect("our own types are JSON");
         let mut hasher = DefaultHasher::new();
@@ -269,75 +268,81 @@ impl Part {
         Self { hash: hasher.finish(), text }
     }
 
-    /// Its text, unless that was told last.
-    fn unless(&self, told: &mut u64) -> Option<Box<RawValue>> {
-        (std::mem::replace(told, self.hash) != self.hash).then(|| self.text.clone())
+    /// Returns the JSON if its hash differs from `sent`, and updates `sent`.
+    fn if_changed(&self, sent: &mut u64) -> Option<Box<RawValue>> {
+        (std::mem::replace(sent, self.hash) != self.hash).then(|| self.text.clone())
     }
 }
 
 impl Snapshot {
     fn of(shard: &Shard) -> Self {
         let Gateway { cluster, shared, .. } = &**shard;
-        let models: Vec<_> = cluster.models().iter().map(short).collect();
+        let models: Vec<_> = cluster.models().iter().map(summarise).collect();
         let activity = all_activity(&shard.services);
         let at = shared.now_ms();
         let list = cluster.members();
         let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
-        let list = short_members(list);
+        let list = summarise_members(list);
         let upstreams = UpstreamReport::of(&shard.shared.routing, &*shard.cluster);
         let machines = &shard.services.feed.machines;
-        let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).show(Instant::now());
+        let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).report(Instant::now());
         let redundancy =
-            Part::new(&*shard.services.feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner));
+            Section::new(&*shard.services.feed.redundancy.lock().unwrap_or_else(PoisonError::into_inner));
         let gateways = shard.services.feed.gateways.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Self {
-            path: Part::new(&RequestPath::of(shard, gateways)),
-            machines: Part::new(&machines),
+            path: Section::new(&RequestPath::of(shard, gateways)),
+            machines: Section::new(&machines),
             redundancy,
             at,
             all_members: members(list.clone()),
             members: list,
-            all_diagnostics: Part::new(&diagnostics),
+            all_diagnostics: Section::new(&diagnostics),
             diagnostics,
             requests: shared.recent.latest(),
-            all_models: Part::new(&models),
-            all_activity: Part::new(&activity),
-            all_upstreams: Part::new(&upstreams),
+            all_models: Section::new(&models),
+            all_activity: Section::new(&activity),
+            all_upstreams: Section::new(&upstreams),
             upstreams,
             models,
             activity,
         }
     }
 
-    /// The upstreams and routes that the caller may know of, unless they were sent last.
+    /// Returns the upstreams and routes that are visible to the caller, if they have changed.
     fn upstreams(&self, caller: &Caller, sent: &mut u64) -> Option<Box<RawValue>> {
         if !caller.is_scoped() {
-            return self.all_upstreams.unless(sent);
+            return self.all_upstreams.if_changed(sent);
         }
         let mut report = self.upstreams.clone();
         report.restrict(|model| caller.sees_model(model));
-        Part::new(&report).unless(sent)
+        Section::new(&report).if_changed(sent)
     }
 
-    /// The news for one page.
-    pub(crate) fn news(&self, shared: &Shared, caller: &Caller, told: &mut SentParts) -> News {
+    /// Builds the update for one subscriber, and records it in `sent`.
+    pub(crate) fn update(&self, shared: &Shared, caller: &Caller, sent: &mut SentSections) -> Update {
         let allows = |permission, model: Option<&str>| shared.auth.allows(caller, permission, model);
         let may = shared.auth.changes_of(caller);
         let sees = |model: &ModelInfo| allows(Permission::Models, Some(model.name.as_str()));
         let (models, activity) = if !allows(Permission::Models, None) {
             (None, None)
         } else if !caller.is_scoped() {
-            (self.all_models.unless(&mut told.models), self.all_activity.unless(&mut told.activity))
+            (self.all_models.if_changed(&mut sent.models), self.all_activity.if_changed(&mut sent.activity))
         } else {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
             activity.models.retain(|one| caller.sees_model(one.name.as_str()));
             activity.parts.retain(|one| caller.sees_model(one.model.as_str()));
-            (Part::new(&models).unless(&mut told.models), Part::new(&activity).unless(&mut told.activity))
+            (
+                Section::new(&models).if_changed(&mut sent.models),
+                Section::new(&activity).if_changed(&mut sent.activity),
+            )
         };
         let sees_cluster = allows(Permission::Cluster, None);
         let (members, diagnostics) = if sees_cluster && !caller.is_scoped() {
-            (self.all_members.unless(&mut told.members), self.all_diagnostics.unless(&mut told.diagnostics))
+            (
+                self.all_members.if_changed(&mut sent.members),
+                self.all_diagnostics.if_changed(&mut sent.diagnostics),
+            )
         } else {
             let sees = |model: &str| allows(Permission::Cluster, Some(model));
             let list = sees_cluster.then(|| {
@@ -345,13 +350,16 @@ impl Snapshot {
                 caller.redact_members(&mut list);
                 members(list)
             });
-            let diagnostics = Part::new(&scope::diagnostics(&self.diagnostics, sees));
-            (list.and_then(|list| list.unless(&mut told.members)), diagnostics.unless(&mut told.diagnostics))
+            let diagnostics = Section::new(&scope::diagnostics(&self.diagnostics, sees));
+            (
+                list.and_then(|list| list.if_changed(&mut sent.members)),
+                diagnostics.if_changed(&mut sent.diagnostics),
+            )
         };
-        let is_new = told.may.as_ref() != Some(&may);
-        told.may = Some(may.clone());
-        let is_other = |now: u64, told: &mut u64| (std::mem::replace(told, now) != now).then_some(now);
-        News {
+        let is_new = sent.may.as_ref() != Some(&may);
+        sent.may = Some(may.clone());
+        let changed = |now: u64, sent: &mut u64| (std::mem::replace(sent, now) != now).then_some(now);
+        Update {
             at: self.at,
             may: is_new.then_some(may),
             tasks: is_new.then_some(TaskSpec::ALL),
@@ -359,22 +367,22 @@ impl Snapshot {
             diagnostics,
             models,
             activity,
-            upstreams: sees_cluster.then(|| self.upstreams(caller, &mut told.upstreams)).flatten(),
-            path: sees_cluster.then(|| self.path.unless(&mut told.path)).flatten(),
-            machines: sees_cluster.then(|| self.machines.unless(&mut told.machines)).flatten(),
+            upstreams: sees_cluster.then(|| self.upstreams(caller, &mut sent.upstreams)).flatten(),
+            path: sees_cluster.then(|| self.path.if_changed(&mut sent.path)).flatten(),
+            machines: sees_cluster.then(|| self.machines.if_changed(&mut sent.machines)).flatten(),
             redundancy: (sees_cluster && !caller.is_scoped())
-                .then(|| self.redundancy.unless(&mut told.redundancy))
+                .then(|| self.redundancy.if_changed(&mut sent.redundancy))
                 .flatten(),
-            requests: is_other(self.requests, &mut told.requests),
-            jobs: is_other(self.activity.jobs, &mut told.jobs),
+            requests: changed(self.requests, &mut sent.requests),
+            jobs: changed(self.activity.jobs, &mut sent.jobs),
         }
     }
 }
 
-/// A model without what is asked for when somebody looks at it.
-fn short(model: &ModelInfo) -> ModelInfo {
+/// Strips a model of the details that the web UI fetches on demand.
+fn summarise(model: &ModelInfo) -> ModelInfo {
     let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
-    // The overview needs these of each station, without asking for its model.
+    // The overview needs these for each station, without fetching its model.
     let settings = model.engine.iter().flat_map(|engine| &engine.tasks).flat_map(|task| &task.settings);
     let steps: Vec<_> = settings.filter(|setting| setting.key.starts_with("steps.")).cloned().collect();
     let missed_defects_unknown = model.missed_defects_unknown();
@@ -399,20 +407,20 @@ fn short(model: &ModelInfo) -> ModelInfo {
     }
 }
 
-/// The members, which are the same as long as only time has gone on.
-fn members(mut list: MembersResult) -> Part {
-    let part = Part::new(&list);
+/// Serialises the members. The hash ignores `seen_ms_ago`, so that elapsed time alone is not a change.
+fn members(mut list: MembersResult) -> Section {
+    let section = Section::new(&list);
     list.members.iter_mut().for_each(|row| row.seen_ms_ago = 0);
-    Part { hash: Part::new(&list).hash, ..part }
+    Section { hash: Section::new(&list).hash, ..section }
 }
 
-fn short_members(mut list: MembersResult) -> MembersResult {
+fn summarise_members(mut list: MembersResult) -> MembersResult {
     for row in &mut list.members {
         if row.state == Standing::Alive.as_str() {
             row.seen_ms_ago = 0;
         }
         for model in row.member.iter_mut().flat_map(|member| &mut member.models) {
-            *model = short(model);
+            *model = summarise(model);
         }
     }
     list
@@ -426,7 +434,7 @@ mod tests {
     use lineside_gateway_core::{admission::auth::Origin, config::GatewayConfig};
 
     fn snapshot(calls: u32) -> Snapshot {
-        let models = vec![short(&testing::model("weld", ModelState::Ready))];
+        let models = vec![summarise(&testing::model("weld", ModelState::Ready))];
         let gone = MemberRow {
             state: Standing::Down.as_str().to_owned(),
             seen_ms_ago: 1_000 * u64::from(calls),
@@ -438,18 +446,18 @@ mod tests {
             members: vec![testing::row_of(testing::member("press", models.clone())), gone],
         };
         Snapshot {
-            path: Part::new(&()),
+            path: Section::new(&()),
             at: 7,
             all_members: super::members(members.clone()),
             members,
-            all_diagnostics: Part::new(&[0; 0]),
-            machines: Part::new(&[0; 0]),
-            redundancy: Part::new(&[0; 0]),
+            all_diagnostics: Section::new(&[0; 0]),
+            machines: Section::new(&[0; 0]),
+            redundancy: Section::new(&[0; 0]),
             diagnostics: Vec::new(),
             requests: 7,
-            all_models: Part::new(&models),
-            all_activity: Part::new(&calls),
-            all_upstreams: Part::new(&UpstreamReport::default()),
+            all_models: Section::new(&models),
+            all_activity: Section::new(&calls),
+            all_upstreams: Section::new(&UpstreamReport::default()),
             upstreams: UpstreamReport::default(),
             models,
             activity: ActivityResult::default(),
@@ -461,10 +469,10 @@ mod tests {
         let shared = Shared::new(GatewayConfig::default());
         let origin = Origin { address: std::net::Ipv4Addr::LOCALHOST.into(), certificate: None };
         let caller = shared.auth.anybody(&origin, &http::HeaderMap::new());
-        let mut told = SentParts::default();
-        let first = snapshot(1).news(&shared, &caller, &mut told);
+        let mut sent = SentSections::default();
+        let first = snapshot(1).update(&shared, &caller, &mut sent);
         assert!(first.may.is_some() && first.members.is_some() && first.models.is_some());
-        let second = snapshot(2).news(&shared, &caller, &mut told);
+        let second = snapshot(2).update(&shared, &caller, &mut sent);
         assert!(second.may.is_none() && second.members.is_none() && second.models.is_none());
         assert!(first.upstreams.is_some() && second.upstreams.is_none());
         assert_eq!((first.requests, second.requests), (Some(7), None));

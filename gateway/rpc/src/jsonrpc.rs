@@ -1,4 +1,4 @@
-//! JSON-RPC 2.0 over text: requests in, responses out, whatever the methods are. Pure.
+//! The JSON-RPC 2.0 envelope: parses requests and serialises responses, independently of the methods. Pure.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -14,44 +14,44 @@ use serde_json::value::RawValue;
 
 pub(crate) use body::Body;
 
-/// Longest id, in bytes as it is written: it is held and sent back, and nobody counts so far.
+/// The maximum length of an id's JSON text. Ids are stored and echoed, and no real one is this long.
 const ID_BYTES_MAX: usize = 4096;
 
 /// A call whose envelope is valid.
 #[derive(Debug)]
 pub struct Call<'a> {
     pub method: Cow<'a, str>,
-    /// An object or an array, if anything.
+    /// An object or an array, if present.
     pub params: Option<&'a RawValue>,
-    /// Text, a number or null, as it was written; `None` of a notification.
+    /// The id verbatim: a string, a number or null. `None` for a notification.
     pub id: Option<Id<'a>>,
-    /// Whether it forbids upstreams, in its params or beside them.
+    /// Whether the call forbids upstreams, in its params or its envelope.
     pub is_local_only: bool,
 }
 
-/// An id as its sender wrote it: it is given back so, whatever number it is.
+/// A request id as raw JSON, so that any number is echoed exactly.
 pub type Id<'a> = &'a RawValue;
 
-/// The result of a method as JSON, or why there is none.
+/// A method's result as JSON, or its fault.
 pub type Outcome = Result<Box<RawValue>, Fault>;
 
-/// What a body or message asks for: one request, or a batch of them.
+/// A parsed HTTP body or WebSocket message: one request, or a batch.
 #[derive(Debug)]
 pub enum Document<'a> {
     /// One request.
     One(Entry<'a>),
-    /// Between one and [`BATCH_ENTRIES_MAX`] of them.
+    /// Between one and [`BATCH_ENTRIES_MAX`] requests.
     Batch(Vec<Entry<'a>>),
-    /// Neither.
+    /// Invalid JSON, or a batch that is empty or too long.
     Refused(Fault),
 }
 
-/// A call, or why it is none, with the id if that could be read.
+/// A valid call, or the fault of an invalid request with its id, if that could be parsed.
 pub(crate) type Entry<'a> = Result<Call<'a>, (Fault, Option<Id<'a>>)>;
 
 impl<'a> Document<'a> {
     pub fn read(body: &'a [u8]) -> Self {
-        // Over a WebSocket, too, where all text is UTF-8.
+        // A byte order mark is also accepted over WebSocket, where all text is UTF-8.
         let body = body.strip_prefix(encoding::MARK).unwrap_or(body);
         let Ok(document) = serde_json::from_slice::<&RawValue>(body) else {
             let fault = Fault::new(FaultCode::ParseError, "the text is not valid JSON");
@@ -69,7 +69,7 @@ impl<'a> Document<'a> {
         Self::Batch(entries.into_iter().map(read).collect())
     }
 
-    /// What it asks for, in its order; nothing where it is refused as a whole.
+    /// Returns the entries in order, or none if the whole document was rejected.
     pub fn entries(&self) -> &[Entry<'a>] {
         match self {
             Self::One(entry) => std::slice::from_ref(entry),
@@ -78,9 +78,9 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// Runs the calls side by side, and gives what is to be sent back; `None` when nothing is.
+    /// Runs the calls concurrently, and returns the serialised response, or `None` if all are notifications.
     ///
-    /// `handle` runs one call. It also runs notifications; what they bring back goes nowhere.
+    /// `handle` runs one call. It also runs notifications, whose outcomes are discarded.
     pub async fn answer<F, R>(self, handle: F) -> Option<Vec<u8>>
     where
         F: Fn(Call<'a>) -> R,
@@ -89,8 +89,9 @@ impl<'a> Document<'a> {
         self.answer_limited(handle, || Duration::ZERO).await
     }
 
-    /// Like [`Self::answer`]. The rate-limited calls of a batch are told to wait at least `retry_after`, which is
-    /// evaluated at the end, because the calls that were admitted after them extend their wait.
+    /// Like [`Self::answer`], but raises the retry delay of a batch's rate-limited calls to at least `retry_after`.
+    ///
+    /// `retry_after` is evaluated at the end, because calls that are admitted later extend the delay.
     pub(crate) async fn answer_limited<F, R>(
         self,
         handle: F,
@@ -102,10 +103,10 @@ impl<'a> Document<'a> {
     {
         let mut out = Vec::new();
         match self {
-            Self::Refused(fault) => failed(fault, None).write(&mut out),
-            Self::One(entry) => one(entry, &handle).await?.write(&mut out),
+            Self::Refused(fault) => error_response(fault, None).write(&mut out),
+            Self::One(entry) => run_entry(entry, &handle).await?.write(&mut out),
             Self::Batch(entries) => {
-                let responses = join_all(entries.into_iter().map(|entry| one(entry, &handle))).await;
+                let responses = join_all(entries.into_iter().map(|entry| run_entry(entry, &handle))).await;
                 let mut wait: Option<Duration> = None;
                 for mut response in responses.into_iter().flatten() {
                     if let Some(error) = &mut response.error
@@ -128,31 +129,31 @@ impl<'a> Document<'a> {
     }
 }
 
-async fn one<'a, F, R>(entry: Entry<'a>, handle: &F) -> Option<Response<'a>>
+async fn run_entry<'a, F, R>(entry: Entry<'a>, handle: &F) -> Option<Response<'a>>
 where
     F: Fn(Call<'a>) -> R,
     R: Future<Output = Outcome>,
 {
     match entry {
-        Err((fault, id)) => Some(failed(fault, id)),
+        Err((fault, id)) => Some(error_response(fault, id)),
         Ok(call) => {
             let id = call.id;
             let outcome = handle(call).await;
             let id = id?;
             Some(match outcome {
                 Ok(result) => Response { jsonrpc: "2.0", result: Some(result), error: None, id: Some(id) },
-                Err(fault) => failed(fault, Some(id)),
+                Err(fault) => error_response(fault, Some(id)),
             })
         }
     }
 }
 
-/// The answer to a whole document that has none of its own.
+/// Serialises an error response for a whole document, with a null id.
 pub fn refused(fault: Fault) -> Vec<u8> {
-    written(&failed(fault, None))
+    to_json(&error_response(fault, None))
 }
 
-/// A notification of ours, which nobody answers.
+/// Serialises a notification from the gateway to a client.
 pub(crate) fn notification<P: Serialize>(method: &str, params: &P) -> Vec<u8> {
     #[derive(Serialize)]
     struct Notification<'a, P> {
@@ -160,10 +161,10 @@ pub(crate) fn notification<P: Serialize>(method: &str, params: &P) -> Vec<u8> {
         method: &'a str,
         params: &'a P,
     }
-    written(&Notification { jsonrpc: "2.0", method, params })
+    to_json(&Notification { jsonrpc: "2.0", method, params })
 }
 
-/// The members of a request, each only as text: one that is wrong must not hide the id.
+/// The members of a request as raw JSON, so that an invalid one does not hide the id.
 #[derive(Deserialize)]
 struct Members<'a> {
     #[serde(default, borrow, deserialize_with = "present")]
@@ -176,12 +177,12 @@ struct Members<'a> {
     id: Option<&'a RawValue>,
 }
 
-/// A member that is there, even as null: a request with a null id wants an answer, one without an id does not.
+/// Distinguishes a null member from a missing one: a null id requires a response, and a missing id does not.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// Reads one request.
+/// Parses and validates one request.
 fn read<'a>(entry: &'a RawValue) -> Entry<'a> {
     let invalid = |text: &str| Fault::new(FaultCode::InvalidRequest, text);
     let is_object = entry.get().starts_with('{');
@@ -224,18 +225,18 @@ struct Response<'a> {
     result: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorObject>,
-    /// Null when the request's could not be read.
+    /// Null if the request's id could not be parsed.
     id: Option<Id<'a>>,
 }
 
 impl Response<'_> {
-    /// Writes it, and gives its result's memory back at once: those of a whole batch are never held twice.
+    /// Serialises the response and frees its result at once, so that a batch's results are never held twice.
     fn write(self, out: &mut Vec<u8>) {
         serde_json::to_writer(out, &self).expect("our own types are JSON");
     }
 }
 
-/// Why there is no result, in the words of the specification.
+/// A JSON-RPC error object.
 #[derive(Debug, Serialize)]
 pub(crate) struct ErrorObject {
     code: i32,
@@ -261,17 +262,17 @@ impl From<Fault> for ErrorObject {
             retry_after_ms: fault.retry_after_ms,
         };
         let mut message = fault.message;
-        // What was wrong is repeated in it, however long it is.
+        // The message may quote invalid input of any length.
         message.truncate(message.floor_char_boundary(FAULT_MESSAGE_BYTES_MAX));
         Self { code: fault.code.number(), message, data }
     }
 }
 
-fn failed(fault: Fault, id: Option<Id<'_>>) -> Response<'_> {
+fn error_response(fault: Fault, id: Option<Id<'_>>) -> Response<'_> {
     Response { jsonrpc: "2.0", result: None, error: Some(fault.into()), id }
 }
 
-fn written<T: Serialize>(value: &T) -> Vec<u8> {
+fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("our own types are JSON")
 }
 

@@ -1,8 +1,8 @@
 //! JSON-RPC in the gateway: one table of [`methods`] over HTTP, WebSocket ([`socket`]) and QUIC ([`quic`]).
 //!
-//! [`jsonrpc`] is the pure envelope, and `discover` describes the methods. The web UI is a client of them: [`feed`] builds
-//! its updates, and [`manage`] has an operator's methods, and [`commissioning`] an engineer's.
-//! [`services`] joins the core with what lies above it, the jobs, the [`stations`] and that feed.
+//! [`jsonrpc`] is the pure envelope, and `discover` describes the methods. The web UI is one of their clients: [`feed`]
+//! builds its updates, [`manage`] has the methods for operators, and [`commissioning`] those for engineers.
+//! [`services`] joins the core with the layers above it: jobs, [`stations`] and the feed.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 

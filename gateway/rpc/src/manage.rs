@@ -1,4 +1,4 @@
-//! The methods of an operator's day: the login, API keys, model versions and the samples.
+//! Management methods for operators: login, API keys, model versions and sample models.
 
 mod keys;
 pub mod login;
@@ -16,7 +16,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::{methods::Params, services::Shard};
 
-/// One of them.
+/// A management method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ManageMethod {
     WhoAmI,
@@ -31,7 +31,7 @@ pub enum ManageMethod {
     ListGateways,
 }
 
-/// A call with its params.
+/// A management call with its params.
 #[derive(Debug)]
 pub enum ManageCall {
     WhoAmI,
@@ -47,8 +47,10 @@ pub enum ManageCall {
 }
 
 impl ManageMethod {
+    /// Decodes the params of this method.
+    ///
     /// # Errors
-    /// The params are not those of the method.
+    /// The params are invalid.
     pub fn read(self, params: &impl Params) -> Result<ManageCall, Fault> {
         Ok(match self {
             Self::WhoAmI => ManageCall::WhoAmI,
@@ -83,7 +85,7 @@ impl ManageCall {
         }
     }
 
-    /// Runs it for a caller that has the method's permission.
+    /// Runs the call. The caller must already be authorised for the method.
     pub(crate) async fn run(self, shard: &Shard, caller: &Caller, deadline: Instant) -> Result<Value, Fault> {
         let work = async {
             match self {

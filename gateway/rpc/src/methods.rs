@@ -1,6 +1,6 @@
 //! The methods of the gateway: the same names, params and results over HTTP, WebSocket and QUIC.
 //!
-//! [`table`] says which there are. Here is what they do, whatever their wire; [`json`] reads and writes them as JSON-RPC.
+//! [`table`] lists the methods, and this module implements them for all transports. [`json`] maps them to JSON-RPC.
 
 mod compat;
 pub mod generation;
@@ -50,33 +50,35 @@ use table::Method;
 pub use compat::{may, read};
 pub use json::answer;
 
-/// The params of a call, in whatever form its wire has.
+/// The params of a call, in its transport's encoding.
 pub trait Params {
+    /// Decodes the params as a `T`.
+    ///
     /// # Errors
-    /// They are not those of the method; the text says what is wrong.
+    /// The params are invalid. The message gives the reason.
     fn read<T: DeserializeOwned>(&self) -> Result<T, Fault>;
 }
 
-/// A call that is understood, and that its caller may make.
+/// A decoded and authorised call.
 #[derive(Debug)]
 pub enum RpcCall {
-    /// Answered at once, from what the gateway already knows.
+    /// A query that is served at once from the gateway's own state.
     Query(Query),
-    /// Asks the nodes.
+    /// An asynchronous operation, which may call other members.
     Work(Work),
-    /// Takes more than params: each wire has its own form of it, and asks whether its caller may.
+    /// An inference. It carries more than params, so each transport decodes and authorises it separately.
     Infer,
-    /// A text by a language model, likewise.
+    /// A text generation, which each transport decodes and authorises separately.
     Generate,
-    /// A prediction, embeddings or a ranking, likewise; for wires that speak JSON.
+    /// A prediction, embedding or reranking, which is decoded and authorised later. JSON transports only.
     Task(TaskRoute),
-    /// Goes on for as long as its wire stands.
+    /// A subscription, which can last as long as its connection.
     Watch,
-    /// What the methods are, for wires that speak JSON.
+    /// A request for the OpenRPC document. JSON transports only.
     Discover,
     /// A call of the job service.
     Jobs(Box<JobCall>),
-    /// Answered already.
+    /// A call whose result is already available.
     Ready(Box<RpcResult>),
 }
 
@@ -88,16 +90,16 @@ pub enum Query {
     Health,
     Activity,
     Upstreams,
-    /// Those with a greater number.
+    /// The recent requests after this sequence number.
     Requests(u64),
 }
 
 #[derive(Debug)]
 pub enum Work {
-    /// An operator's order, with who gives it.
+    /// An operator's command to a member, with the operator's name.
     Order(Order, NodeId, String),
     Invite(Role, Option<String>),
-    /// Only where the member list has no room for the model's description.
+    /// A model lookup. It calls a node only if the model's description does not fit in the member list.
     ModelsGet(ModelParams),
     Change(Change, ChangeParams),
     Statistics(StatisticsParams),
@@ -110,7 +112,7 @@ pub enum Work {
     Records(Box<lineside_gateway_records::Call>),
 }
 
-/// A result, in the form that it has on every wire.
+/// A method's result, which has the same structure on every transport.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum RpcResult {
@@ -127,7 +129,7 @@ pub enum RpcResult {
     Checks(CheckResult),
     Stations(StationList),
     Inspection(serde_json::Value),
-    /// Made for its caller.
+    /// A result that is already restricted to the caller's scope.
     Scoped(serde_json::Value),
     Requests(RequestsResult),
     Kept(KeptRequest),
@@ -139,19 +141,19 @@ pub enum RpcResult {
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "ChangeResult")]
 pub struct Changed {
-    /// The model's versions as the cluster has them afterwards.
+    /// The model's versions in the cluster after the change.
     models: Vec<ModelInfo>,
-    /// What each node that was asked said, by name.
+    /// The outcome on each node that was contacted, by name.
     nodes: Vec<NodeChange>,
     /// For an unload, the pipelines and stations that depend on the model.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
-/// The result of `requests.list`: the latest first.
+/// The result of `requests.list`, newest first.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RequestsResult {
-    /// Of those that succeeded, the slow and the retried ones, and some others of each second.
+    /// Successful requests: those that were slow or retried, and a sample of the others from each second.
     requests: Vec<RequestRecord>,
     errors: Vec<RequestRecord>,
 }
@@ -159,9 +161,9 @@ pub struct RequestsResult {
 /// The result of `requests.get`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct KeptRequest {
-    /// Where it was sent to.
+    /// The path of the request.
     path: String,
-    /// The picture as it came, in base64.
+    /// The image as it was received, in base64.
     body: String,
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     answer: Box<RawValue>,
@@ -190,7 +192,7 @@ pub struct Invite {
 }
 
 impl RpcResult {
-    /// What of it a caller may see: a key that is for some models alone is told of no others.
+    /// Restricts the result to the caller's scope, so that a key for some models learns of no others.
     pub(crate) fn seen_by(mut self, shared: &Shared, caller: &Caller) -> Self {
         let sees =
             |permission, model: &ModelName| shared.auth.may(caller, permission, Some(model.as_str())).is_ok();
@@ -210,7 +212,7 @@ impl RpcResult {
                         one.model.as_deref().map_or(!caller.is_scoped(), |model| caller.sees_model(model))
                     });
                     for one in list.iter_mut().filter(|_| !sees_all) {
-                        // The words of an error can repeat what was sent.
+                        // An error message can quote the request.
                         one.message = None;
                         one.client.take_if(|client| own_id.is_none() || client.id != own_id);
                     }
@@ -220,11 +222,11 @@ impl RpcResult {
             Self::Upstreams(report) if caller.is_scoped() => {
                 report.restrict(|model| caller.sees_model(model));
             }
-            // The caller may know of all models.
+            // The caller may see all models.
             Self::Upstreams(_) | Self::Checks(_) => {}
-            // Made for this caller.
+            // Already restricted to this caller.
             Self::Stations(_) | Self::Inspection(_) | Self::Scoped(_) => {}
-            // Of one model, which was checked when the call was read, or without any model's name.
+            // These name no model, or only the one that was authorised when the call was decoded.
             Self::Model(_)
             | Self::Status(_)
             | Self::Health(_)
@@ -238,10 +240,10 @@ impl RpcResult {
     }
 }
 
-/// Reads the params of a call, and makes sure that its caller may make it.
+/// Decodes the params of a call, and authorises its caller.
 ///
 /// # Errors
-/// The params are wrong, or the caller may not.
+/// The params are invalid, or the permission is missing.
 pub(crate) fn decode(
     shared: &Shared,
     caller: &Caller,
@@ -249,7 +251,7 @@ pub(crate) fn decode(
     permission: Option<Permission>,
     params: &impl Params,
 ) -> Result<RpcCall, Fault> {
-    let (asked, model) = match method {
+    let (decoded, model) = match method {
         Method::ModelsList => (RpcCall::Query(Query::ModelsList), None),
         Method::ClusterMembers => (RpcCall::Query(Query::ClusterMembers), None),
         Method::ClusterStatus => (RpcCall::Query(Query::ClusterStatus), None),
@@ -270,12 +272,12 @@ pub(crate) fn decode(
             let model = params.model.clone();
             (RpcCall::Work(Work::Statistics(params)), model)
         }
-        // Of an inference only its own reader knows the model, and asks for itself.
+        // An inference is authorised later, once its own decoder has found the model.
         Method::Infer => return Ok(RpcCall::Infer),
         Method::GenerateText => return Ok(RpcCall::Generate),
         Method::Task(route) => return Ok(RpcCall::Task(route)),
         Method::Jobs(call) => {
-            // First, so that a caller who may not is told that, whatever its params are.
+            // Authorise first, so that a missing permission is reported even if the params are invalid.
             authorize(shared, caller, permission, None)?;
             return Ok(RpcCall::Jobs(Box::new(call.read(params.read()?)?)));
         }
@@ -297,7 +299,7 @@ pub(crate) fn decode(
         Method::RequestsGet => {
             let ById { id } = params.read()?;
             authorize(shared, caller, permission, None)?;
-            return Ok(RpcCall::Ready(Box::new(RpcResult::Kept(kept(shared, caller, &id)?))));
+            return Ok(RpcCall::Ready(Box::new(RpcResult::Kept(find_kept_request(shared, caller, &id)?))));
         }
         Method::Member(order) => {
             let OfMember { node } = params.read()?;
@@ -324,7 +326,7 @@ pub(crate) fn decode(
         Method::Discover => (RpcCall::Discover, None),
     };
     authorize(shared, caller, permission, model.as_ref().map(|model| model.as_str()))?;
-    Ok(asked)
+    Ok(decoded)
 }
 
 /// Checks that a caller has a method's permission, for this model.
@@ -340,7 +342,7 @@ pub(crate) fn authorize(
     permission.map_or(Ok(()), |permission| shared.auth.may(caller, permission, model))
 }
 
-/// Answers a query.
+/// Serves a query from the gateway's own state.
 pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
     let (cluster, shared) = (&*shard.cluster, &shard.shared);
     match query {
@@ -357,10 +359,10 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
     }
 }
 
-/// Asks the nodes, the upstreams or the stations.
+/// Runs an operation that involves nodes, upstreams or stations.
 ///
 /// # Errors
-/// The cluster refuses it, cannot, or does not in time; or there is no such model.
+/// The operation is rejected, fails or times out, or the model does not exist.
 pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
     let gateway = &*shard.gateway;
     let cluster = &*gateway.cluster;
@@ -409,7 +411,7 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
 }
 
 impl Work {
-    /// When it must be answered.
+    /// Returns the deadline of the operation.
     pub fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
         match self {
             Self::Change(..) | Self::Commissioning(_) => shared.change_deadline(arrived, timeout),
@@ -428,7 +430,7 @@ impl Work {
 }
 
 /// Finds a request whose image is kept. One for a model outside the caller's scope looks like one that is not kept.
-fn kept(shared: &Shared, caller: &Caller, id: &str) -> Result<KeptRequest, Fault> {
+fn find_kept_request(shared: &Shared, caller: &Caller, id: &str) -> Result<KeptRequest, Fault> {
     let is_visible = |picture: &KeptImage| {
         let route = Route::find(&http::Method::POST, &picture.path).ok();
         route.as_ref().and_then(Route::model).map_or(!caller.is_scoped(), |model| caller.sees_model(model))

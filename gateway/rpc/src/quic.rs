@@ -1,4 +1,4 @@
-//! The same gateway over QUIC: calls of peers on the mesh, by the same table, limits and counters as HTTP.
+//! The gateway's QUIC service for mesh peers. It shares the method table, limits and metrics with HTTP.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -42,24 +42,25 @@ use crate::{
     services::{Services, Shard},
 };
 
-/// Serves the gateway's methods to peers. Anything else is refused as unknown: what a member serves beside them, such as
-/// `cluster.watch`, its own service takes out first.
+/// Serves the gateway's methods to peers, and rejects all others as unknown.
+///
+/// The member's service intercepts its own methods, such as `cluster.watch`, first.
 #[derive(Clone)]
 pub struct GatewayRpc {
     shard: Arc<Shard>,
 }
 
 /// The params of a call as MessagePack.
-struct Part<'a>(&'a Bytes);
+struct MessagePackParams<'a>(&'a Bytes);
 
-impl Params for Part<'_> {
+impl Params for MessagePackParams<'_> {
     fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
         decode_part(self.0)
     }
 }
 
 impl GatewayRpc {
-    /// A gateway to `cluster`, under the limits of `services`.
+    /// Creates a gateway to `cluster`, with the limits of `services`.
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, services: Arc<Services>) -> Self {
         Self { shard: Shard::new(cluster, services, CancellationToken::new()) }
@@ -84,8 +85,8 @@ impl GatewayRpc {
 
     /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
     ///
-    /// Neither rate limits nor `in_flight_max` apply: a station has one inference at a time, and clients must not starve it.
-    /// Without a `station`, the image is that of a record whose heat map somebody opens, and has no line priority.
+    /// Neither rate limits nor `in_flight_max` apply: a station has one inference at a time, and clients must not
+    /// starve it. Without a `station`, the inference is for a record's heat map, and has no line priority.
     ///
     /// # Errors
     /// The model takes no images, or the call fails.
@@ -117,15 +118,15 @@ impl GatewayRpc {
         }
     }
 
-    /// Answers for the jobs that are kept here.
-    fn jobs_of_here(&self, call: Incoming) -> Served {
+    /// Serves a forwarded request for the jobs that this gateway stores.
+    fn local_jobs(&self, call: Incoming) -> Served {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
-            let answered = match decode_part(&call.params) {
+            let outcome = match decode_part(&call.params) {
                 Ok(request) => remote::answer(&shard.gateway, shard.services.jobs(), request).await,
                 Err(fault) => Err(fault),
             };
-            match answered {
+            match outcome {
                 Ok((head, body)) => {
                     let mut payload = PayloadBuilder::new();
                     payload.push(body);
@@ -156,7 +157,7 @@ impl GatewayRpc {
             payload.push(call.payload);
             let inference = Inference::new(&shard.gateway, &caller, envelope);
             match inference.infer(TensorRequest::new(params, payload)).await {
-                Ok(Inferred { reply: answer, flight, room: _room, .. }) => {
+                Ok(Inferred { reply: answer, flight, room: _reservation, .. }) => {
                     logged.flight = Some(flight);
                     logged.end_as(&shard.shared, Ok(()));
                     let mut payload = PayloadBuilder::new();
@@ -207,11 +208,11 @@ impl GatewayRpc {
         let client = caller.charged;
         Served::Later(Box::pin(async move {
             let _permit = match shard.shared.capacity.enter(client) {
-                Ok(place) => place,
+                Ok(permit) => permit,
                 Err(fault) => return call.reply.fail(&fault, None),
             };
-            let left = call.deadline.map(|deadline| deadline - call.arrived);
-            let deadline = work.deadline(&shard.shared, call.arrived, left);
+            let timeout = call.deadline.map(|deadline| deadline - call.arrived);
+            let deadline = work.deadline(&shard.shared, call.arrived, timeout);
             finish(call, methods::work(&shard, &caller, work, deadline).await);
         }))
     }
@@ -224,7 +225,7 @@ impl GatewayRpc {
             let outcome = async {
                 row.authorize(&shard.shared, &caller)?;
                 let _permit = shard.shared.capacity.enter(caller.charged)?;
-                let caller = &caller.local_only(says_local_only(encoded)?);
+                let caller = &caller.local_only(has_local_only(encoded)?);
                 let params = EncodedParams::MessagePack(encoded);
                 let result = handler(Request { shard: &shard, caller, params, deadline }).await?;
                 Ok(result.seen_by(&shard.shared, caller))
@@ -234,11 +235,11 @@ impl GatewayRpc {
         }))
     }
 
-    /// The call's row, and who calls, once it is charged.
+    /// Charges a call to its caller's rate limit, and returns the method's row and the caller.
     fn admit(&self, call: &Incoming) -> Result<(&'static MethodSpec, Caller), Fault> {
-        // Who calls is told by its certificate alone, so nobody asks where it is.
+        // The certificate alone identifies a peer, so its address is unused.
         let caller = self.shard.shared.auth.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
-        // A probe is not charged, and models are charged where they are run.
+        // Health probes are free. Per-model limits are charged when the model runs.
         if call.method != method::HEALTH {
             let id = || new_request_id().to_str().unwrap_or_default().to_owned();
             self.shard
@@ -248,7 +249,7 @@ impl GatewayRpc {
     }
 }
 
-/// Begins the log entry of an inference that a peer asks for, and returns its envelope.
+/// Starts the log entry of a peer's inference, and returns it with the envelope.
 fn begin(
     shard: &Shard,
     caller: &Caller,
@@ -264,25 +265,25 @@ fn begin(
             "the affinity of a call is a string of at most {AFFINITY_BYTES_MAX} bytes"
         )));
     }
-    // It has no id but that of its trace.
-    let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
-    let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
+    // A QUIC call has no request id, so use its trace id if it has one.
+    let trace_id = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
+    let id = trace_id.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
     let mut logged = LoggedRequest::new(id, endpoints::QUIC, call.arrived).by(caller);
     logged.is_for(model.as_str());
     context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
     let timeout = call.deadline.map(|deadline| deadline - call.arrived);
     let unpaid_bytes = call.payload.len() as u64;
-    let is_local_only = says_local_only(&call.params)?;
+    let is_local_only = has_local_only(&call.params)?;
     Ok((logged, Envelope { context, unpaid_bytes, is_local_only, ..Envelope::new(call.arrived, timeout) }))
 }
 
-/// Whether `local_only` stands beside the members of a call's params.
-fn says_local_only(params: &Bytes) -> Result<bool, Fault> {
+/// Returns whether a call's params set `local_only`.
+fn has_local_only(params: &Bytes) -> Result<bool, Fault> {
     #[derive(serde::Deserialize)]
     struct Mark {
         local_only: Option<bool>,
     }
-    // Few calls are worth decoding twice.
+    // Search for the name first, so that few calls are decoded twice.
     Ok(memchr::memmem::find(params, b"local_only").is_some()
         && decode_part::<Mark>(params)?.local_only == Some(true))
 }
@@ -296,7 +297,7 @@ fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fa
 
 fn finish(call: Incoming, outcome: Result<RpcResult, Fault>) {
     match outcome {
-        Ok(given) => call.reply.answer(&given, None, PayloadBuilder::new()),
+        Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
         Err(fault) => call.reply.fail(&fault, None),
     }
 }
@@ -304,7 +305,7 @@ fn finish(call: Incoming, outcome: Result<RpcResult, Fault>) {
 impl Service for GatewayRpc {
     fn serve(&self, call: Incoming) -> Served {
         if call.method == method::JOBS_FORWARD {
-            return self.jobs_of_here(call);
+            return self.local_jobs(call);
         }
         let admitted = match self.admit(&call) {
             Ok((row, caller)) => match row.dispatch {
@@ -313,18 +314,23 @@ impl Service for GatewayRpc {
             },
             Err(fault) => Err(fault),
         };
-        let asked = admitted.and_then(|(row, method, caller)| {
-            let asked =
-                methods::decode(&self.shard.shared, &caller, method, row.permission, &Part(&call.params))?;
+        let decoded = admitted.and_then(|(row, method, caller)| {
+            let decoded = methods::decode(
+                &self.shard.shared,
+                &caller,
+                method,
+                row.permission,
+                &MessagePackParams(&call.params),
+            )?;
             let is_local_only =
-                matches!(asked, RpcCall::Work(Work::TriggerStation(_))) && says_local_only(&call.params)?;
-            Ok((asked, row, caller.local_only(is_local_only)))
+                matches!(decoded, RpcCall::Work(Work::TriggerStation(_))) && has_local_only(&call.params)?;
+            Ok((decoded, row, caller.local_only(is_local_only)))
         });
-        let outcome = match asked {
+        let outcome = match decoded {
             Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),
             Ok((RpcCall::Work(work), _, caller)) => return self.work(call, caller, work),
             Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, &caller, request),
-            Ok((RpcCall::Ready(given), ..)) => Ok(*given),
+            Ok((RpcCall::Ready(result), ..)) => Ok(*result),
             Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),
             Ok((RpcCall::Generate, _, caller)) => return self.generate(call, caller),
             Ok((RpcCall::Watch | RpcCall::Discover | RpcCall::Task(_), row, _)) => Err(table::unserved(row)),

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{commissioning::Commissioning, feed::Feed, stations::StationBackend};
 
-/// Everything that the shards of one gateway have in common.
+/// The state that all shards of a gateway share.
 pub struct Services {
     /// Settings, keys, limits and counters.
     pub shared: Arc<Shared>,
@@ -42,10 +42,10 @@ impl Services {
         })
     }
 
-    /// Has the gateway accept jobs. Call it before the server starts; a second call changes nothing.
+    /// Enables jobs. Call this before the server starts. A second call has no effect.
     pub fn set_jobs(&self, jobs: Arc<Jobs>) {
         self.shared.routing.set_jobs(jobs.store());
-        let _the_first_stays = self.jobs.set(jobs);
+        let _already_set = self.jobs.set(jobs);
     }
 
     /// Returns the jobs of this gateway, if it accepts any.
@@ -53,10 +53,10 @@ impl Services {
         self.jobs.get()
     }
 
-    /// Has the gateway serve stations, for as long as somebody else holds them. A second call changes nothing.
+    /// Sets the station backend, which is held by a weak reference. A second call has no effect.
     pub fn set_stations(&self, stations: &Arc<impl StationBackend + 'static>) {
         let stations: Weak<_> = Arc::downgrade(stations);
-        let _the_first_stays = self.stations.set(stations);
+        let _already_set = self.stations.set(stations);
     }
 
     /// Returns the stations of the cluster, if this gateway serves any.
@@ -64,20 +64,20 @@ impl Services {
         self.stations.get()?.upgrade()
     }
 
-    /// Has the gateway serve engineers, for as long as somebody else holds this. A second call changes nothing.
+    /// Sets the commissioning backend, which is held by a weak reference. A second call has no effect.
     pub fn set_commissioning(&self, commissioning: &Arc<impl Commissioning + 'static>) {
         let commissioning: Weak<_> = Arc::downgrade(commissioning);
-        let _the_first_stays = self.commissioning.set(commissioning);
+        let _already_set = self.commissioning.set(commissioning);
     }
 
     pub(crate) fn commissioning(&self) -> Option<Arc<dyn Commissioning>> {
         self.commissioning.get()?.upgrade()
     }
 
-    /// Has the gateway serve records, for as long as somebody else holds them. A second call changes nothing.
+    /// Sets the record backend, which is held by a weak reference. A second call has no effect.
     pub fn set_records(&self, records: &Arc<impl RecordBackend + 'static>) {
         let records: Weak<_> = Arc::downgrade(records);
-        let _the_first_stays = self.records.set(records);
+        let _already_set = self.records.set(records);
     }
 
     /// Returns the records of the cluster, if this gateway serves any.
@@ -100,7 +100,7 @@ impl Shard {
         Arc::new(Self { gateway, services })
     }
 
-    /// Returns the records as one caller may see them.
+    /// Returns the record service, restricted to the caller's scope.
     pub fn record_service(&self, caller: &Caller) -> RecordService {
         RecordService::new(&self.shared, self.services.records(), caller)
     }

@@ -1,20 +1,20 @@
 //! JSON-RPC 2.0 over WebSocket at `/rpc/ws`.
 //!
 //! ```text
-//!             handshake         meter                     reader           calls            writer
-//! request ─► asks rightly? ─► counts bytes ─► messages ─► places? ─► run side by side ─► one after another ─► client
-//!                                             └─ no place: nothing more is read          └─ pings
+//!            handshake    meter                       reader      calls               writer
+//! request ─► validates ─► counts bytes ─► messages ─► permits? ─► run concurrently ─► sends in order ─► client
+//!                                                     └─ none: reading pauses         └─ pings
 //! ```
 //!
-//! A message is a request or a batch, answered by one message when all of it is done; messages overtake each other.
-//! Beyond the table of methods there are, on this wire alone:
+//! A message is a request or a batch, and gets one response when all its calls complete. Responses may be out of order.
+//! This transport adds the following to the method table:
 //!
-//! | message | from | what |
+//! | Message | Sender | Meaning |
 //! |---|---|---|
-//! | `$/cancelRequest` `{"id"}` | client | takes a running call back; its answer is `CANCELLED` |
+//! | `$/cancelRequest` `{"id"}` | client | cancels a running call, which fails with `CANCELLED` |
 //! | `$/unsubscribe` `{"subscription"}` | client | ends a subscription |
-//! | `$/subscription` `{"subscription", "seq", "result"}` | gateway | news of a subscription; with `error` in the place of `result` its end |
-//! | `$/item` `{"id", "number", "item"}` | gateway | one part of a streamed result, numbered from 0; the answer is its end |
+//! | `$/subscription` `{"subscription", "seq", "result"}` | gateway | an update, or a final `error` and no `result` |
+//! | `$/item` `{"id", "number", "item"}` | gateway | a streamed item, numbered from 0; the response ends the stream |
 
 mod driver;
 mod handshake;
@@ -43,25 +43,25 @@ use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 
 use crate::services::Shard;
-use handshake::Declined;
+use handshake::HandshakeError;
 use session::SocketClient;
 
-/// What goes to the client, in its order.
+/// An outgoing message.
 #[derive(Debug)]
 pub(crate) enum Out {
-    /// One message, and the room that it takes until it is written.
+    /// A text message, with the memory reserved for it until it is written.
     Text(Vec<u8>, Option<Reservation>),
-    /// The last one.
+    /// The close frame, which is sent last.
     Close(CloseFrame),
 }
 
-/// Where messages to the client wait.
+/// The ordered queue of messages to the client.
 pub(crate) type Outbox = mpsc::Sender<Out>;
 
-/// Turns the request's connection into a WebSocket, which a task of the gateway's serves from then on.
+/// Upgrades the request's connection to a WebSocket, and spawns a task to serve it.
 ///
 /// # Errors
-/// The request asks for no WebSocket, or may not have one.
+/// The handshake is invalid, or the gateway is shutting down.
 pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     static LOGGED: LogThrottle = LogThrottle::unused();
     if handshake::has_lost_upgrade(&ctx.head.headers) && LOGGED.allows(ctx.shared().now_ms()) {
@@ -70,11 +70,11 @@ pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpR
     }
     let headers = match handshake::accept(ctx.head) {
         Ok(headers) => headers,
-        Err(Declined { rejection, headers }) if headers.is_empty() => return Err(*rejection),
-        Err(Declined { rejection, headers }) => {
+        Err(HandshakeError { rejection, headers }) if headers.is_empty() => return Err(*rejection),
+        Err(HandshakeError { rejection, headers }) => {
             let body = rejection.body(ctx.state.id.to_str().unwrap_or_default());
-            let answer = HttpResponse::text(rejection.status, "application/json", body);
-            return Ok(HttpResponse { headers, ..answer });
+            let response = HttpResponse::text(rejection.status, "application/json", body);
+            return Ok(HttpResponse { headers, ..response });
         }
     };
     if !ctx.state.body_read {
@@ -88,22 +88,22 @@ pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpR
     let upgrade = ctx.head.extensions.remove::<OnUpgrade>();
     let upgrade =
         upgrade.ok_or_else(|| Rejection::bad_request("this connection cannot become a WebSocket"))?;
-    let asking = SocketClient {
+    let client = SocketClient {
         shard: Arc::clone(shard),
         id: ctx.state.id.to_str().unwrap_or_default().to_owned(),
         origin: ctx.origin.clone(),
-        shown: handshake::shown(&ctx.head.headers),
+        auth_headers: handshake::auth_headers(&ctx.head.headers),
         timeout: ctx.timeout,
         traceparent: headers::traceparent(&ctx.head.headers),
         affinity: headers::affinity(&ctx.head.headers)?,
     };
     ctx.gateway.sockets.spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => driver::serve(asking, TokioIo::new(upgraded)).await,
+            Ok(upgraded) => driver::serve(client, TokioIo::new(upgraded)).await,
             Err(error) => tracing::trace!(%error, "client disconnected before the WebSocket upgrade"),
         }
     });
-    let answer =
+    let response =
         HttpResponse::new(StatusCode::SWITCHING_PROTOCOLS, "", Pieces::new(Bytes::new(), Vec::new()));
-    Ok(HttpResponse { headers, ..answer })
+    Ok(HttpResponse { headers, ..response })
 }

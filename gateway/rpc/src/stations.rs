@@ -1,4 +1,4 @@
-//! `stations.list`, `stations.trigger` and `stations.switch`, and their HTTP routes: who may see and do what.
+//! `stations.list`, `stations.trigger` and `stations.switch`, with their HTTP routes, authorisation and redaction.
 //!
 //! The member runs the stations and finds them in the cluster, behind [`StationBackend`]. A station's status and results
 //! are JSON that passes through.
@@ -55,13 +55,13 @@ const PUBLIC_FIELDS: [&str; 27] = [
     "outdated",
 ];
 
-/// How the warning of a standby that is not ready begins.
+/// The prefix of the warning about a standby that is not ready.
 pub const OF_STANDBY: &str = "its standby ";
 
-/// Replaces a message that may hold such an address.
+/// Replaces a message that may contain the address of a camera or PLC.
 const REDACTED: &str = "details are shown only to API keys that may call cluster.members";
 
-/// The first bytes of the types that an image is served as. None can hold a script, as SVG can.
+/// The magic numbers of the media types that images are served as. Unlike SVG, none can contain a script.
 const IMAGE_TYPES: [(&[u8], &str); 3] =
     [(b"\xff\xd8\xff", "image/jpeg"), (b"\x89PNG", "image/png"), (b"BM", "image/bmp")];
 
@@ -70,25 +70,27 @@ const AGE: HeaderName = HeaderName::from_static("x-lineside-age");
 
 /// The stations of the cluster.
 pub trait StationBackend: Send + Sync {
-    /// Lists them, as far as the gateways respond until the deadline.
+    /// Lists the stations of all gateways that respond by the deadline.
     fn list(&self, deadline: Instant) -> BoxFuture<'_, StationList>;
 
-    /// Triggers one, at most once, and returns its result. The station's own deadline bounds the wait. A station with
-    /// a model that is not `in_scope` is reported as unknown.
+    /// Triggers a station at most once, and returns its result.
+    ///
+    /// The station's own deadline bounds the wait. A station with a model that is not `in_scope` is reported as
+    /// unknown.
     fn trigger<'a>(
         &'a self,
         params: TriggerParams,
         in_scope: &'a (dyn Fn(&str) -> bool + Sync),
     ) -> BoxFuture<'a, Result<Value, Fault>>;
 
-    /// Returns the last image of one's camera, unless there is none or it has the number `after`.
+    /// Returns the latest image of a station's camera, unless there is none or its number is `after`.
     fn image<'a>(
         &'a self,
         params: ImageParams,
         in_scope: &'a (dyn Fn(&str) -> bool + Sync),
     ) -> BoxFuture<'a, Result<Option<(ImageHead, Bytes)>, Fault>>;
 
-    /// Switches one to its other member, and returns the name of the active one. The wait is bounded.
+    /// Switches a station to its other member, and returns the name of the active one. The wait is bounded.
     ///
     /// The default fails with `METHOD_NOT_FOUND`, for a backend without standbys.
     fn switch<'a>(
@@ -104,12 +106,12 @@ pub trait StationBackend: Send + Sync {
         None
     }
 
-    /// Lets stations hand over that have waited for this check, so that the address follows them at once.
+    /// Lets stations that are waiting for the virtual IP check hand over, so that the address follows them at once.
     fn before_virtual_ip_check(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Adds the metrics of those that run in this process.
+    /// Registers the metrics of the stations in this process.
     fn register_metrics(&self, registry: &mut Registry);
 }
 
@@ -138,16 +140,16 @@ pub struct TriggerParams {
 #[serde(deny_unknown_fields)]
 pub struct SwitchParams {
     pub station: String,
-    /// The member that shall be active; by default the one that is not.
+    /// The member to activate. The default is the standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Confirms that its models and settings are the right ones, and that an absent member is disconnected.
+    /// Confirms that the member's models and settings are correct, and that an absent member is disconnected.
     #[serde(default)]
     pub force: bool,
 }
 
 impl SwitchParams {
-    /// What the switch has done, for the audit log.
+    /// Describes the switch for the audit log.
     #[must_use]
     pub fn describe(&self, active: &ActiveMember) -> String {
         format!("{} to {}", if self.force { "forced" } else { "switched" }, active.member)
@@ -161,14 +163,14 @@ pub struct ActiveMember {
     pub member: String,
 }
 
-/// Asks for a station's live image.
+/// The params of a request for a station's live image.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ImageParams {
     pub station: String,
     pub after: Option<u64>,
 }
 
-/// What is known of a live image.
+/// The metadata of a live image.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ImageHead {
     /// Counts the camera's images since the station's start.
@@ -176,7 +178,7 @@ pub struct ImageHead {
     pub age_ms: u64,
 }
 
-/// What the caller calls the part.
+/// The caller's identifier for a part.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged, expecting = "part must be a string, or a whole number that is not negative")]
 pub enum Part {
@@ -222,7 +224,7 @@ pub(crate) async fn list(shard: &Shard, caller: &Caller, deadline: Instant) -> S
 /// Triggers a station for a caller that may run models.
 pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParams) -> Result<Value, Fault> {
     let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
-    // The image is the station's, and follows its model's route whoever triggers it.
+    // The image belongs to the station, and follows its model's route regardless of the caller.
     let would_leave = AtomicBool::new(false);
     let may_trigger = |model: &str| {
         let leaves =
@@ -246,7 +248,7 @@ pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParam
 
 /// Switches a station for an operator.
 pub(crate) async fn switch(shard: &Shard, caller: &Caller, params: SwitchParams) -> Result<Value, Fault> {
-    // It decides by which settings parts are judged.
+    // A forced switch decides which settings judge the parts.
     if params.force {
         shard.shared.auth.may(caller, Permission::Stations, None)?;
     }
@@ -267,7 +269,7 @@ pub(crate) async fn switch(shard: &Shard, caller: &Caller, params: SwitchParams)
         if fault.code == FaultCode::InvalidRequest && !sees_addresses(&shard.shared, caller) {
             fault.message = without_details(&fault.message);
         }
-        // A second one would switch back.
+        // A retry would switch back.
         Fault { retryable: false, retry_after_ms: None, ..fault }
     })
 }
@@ -286,7 +288,7 @@ pub fn answer_switch<'a>(
         }
 
         let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
-        let (json, _room) = ctx.json().await?;
+        let (json, _reservation) = ctx.json().await?;
         let body =
             if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
         let Body { to, force } = body.map_err(|error| {
@@ -330,7 +332,7 @@ pub fn answer_trigger<'a>(
         }
 
         let station = endpoints::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
-        let (json, _room) = ctx.json().await?;
+        let (json, _reservation) = ctx.json().await?;
         let body =
             if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
         let Body { part, recipe } = body.map_err(|error| {
@@ -346,7 +348,7 @@ pub fn answer_trigger<'a>(
     })
 }
 
-/// The part number of a trigger's body or of `?part=`, or else of the header.
+/// Returns a trigger's part number from the body or `?part=`, falling back to the header.
 pub(crate) fn request_part(
     mut part: Option<Part>,
     query: &str,
@@ -439,7 +441,7 @@ fn redact_station(row: &mut Map<String, Value>) {
     warnings.filter(|text| text.as_str().is_some_and(|text| text.starts_with(OF_STANDBY))).for_each(shorten);
 }
 
-/// Texts about a standby quote a camera or a PLC only after their first colon.
+/// Truncates a message about a standby at its first colon. Only the rest can quote a camera or PLC.
 fn without_details(text: &str) -> String {
     text.split_once(": ").map_or(text, |(summary, _)| summary).to_owned()
 }

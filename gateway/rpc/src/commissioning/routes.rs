@@ -22,13 +22,13 @@ use serde_json::json;
 use super::{CameraFailure, Label, OfRecipe, backend, engineer};
 use crate::{services::Shard, stations::image_response};
 
-/// The backbone has 88 MB, which is more than other bodies may have.
+/// The backbone is 88 MB, which exceeds the limit for other bodies.
 const BACKBONE_BYTES_MAX: usize = 96 << 20;
 
-/// Longest time for its upload.
+/// The timeout for uploading the backbone.
 const BACKBONE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The codes of a camera's failures. A member of a later release may know more.
+/// The known camera failure codes. A member of a later release may report others.
 const CAMERA_CODES: [&str; 11] = [
     "CAMERA_UNREACHABLE",
     "CAMERA_LOGIN",
@@ -43,10 +43,10 @@ const CAMERA_CODES: [&str; 11] = [
     "CAMERA_MISSING_SOFTWARE",
 ];
 
-/// Longest id of a record.
+/// The maximum length of a record id.
 const RECORD_BYTES_MAX: usize = 128;
 
-/// The query of a teaching image. No character of a valid value is encoded.
+/// The query string of the teaching image routes. Valid values need no percent-decoding.
 #[derive(Default)]
 struct Query {
     label: Option<Label>,
@@ -74,7 +74,7 @@ impl Query {
     }
 }
 
-/// Answers a request whose caller has the right.
+/// Handles a commissioning request whose caller is already authorised.
 pub fn answer<'a>(
     shard: &'a Shard,
     ctx: &'a mut RequestContext<'_>,
@@ -82,12 +82,12 @@ pub fn answer<'a>(
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
         let backend = backend(shard)?;
-        // `/v1/teaching/STATION/images/IMAGE`. No character of a valid name or id is encoded.
+        // `/v1/teaching/STATION/images/IMAGE`. Valid names and ids need no percent-decoding.
         let [station, id] =
             [3, 5].map(|at| ctx.head.uri.path().split('/').nth(at).unwrap_or_default().to_owned());
         match action {
             CommissioningAction::TestCamera => {
-                let (json, _room) = ctx.json().await?;
+                let (json, _reservation) = ctx.json().await?;
                 // The parser's own message could repeat the password.
                 let change = serde_json::from_slice(&json).map_err(|_| {
                     Rejection::bad_request(
@@ -109,7 +109,7 @@ pub fn answer<'a>(
                         "the query must be label=good or label=bad, and may have recipe=NUMBER and record=ID",
                     ));
                 };
-                let (file, _room) = ctx.body().await?;
+                let (file, _reservation) = ctx.body().await?;
                 let _permit = ctx.enter()?;
                 let id = backend.add_image(OfRecipe { station, recipe }, label, record, file).await?;
                 Ok(HttpResponse::json(StatusCode::OK, &json!({"id": id, "label": label})))
@@ -120,7 +120,7 @@ pub fn answer<'a>(
                 let id = id.ok_or_else(|| rejection(unknown_record()))?;
                 let records = shard.record_service(ctx.caller);
                 let (record, image) = records.image(id, deadline).await.map_err(rejection)?;
-                // A viewer may not run models, but this run has no input of the caller's.
+                // A viewer may not run models, but this inference takes no input from the caller.
                 if !shard.shared.auth.allows(ctx.caller, Permission::Models, Some(&record.model)) {
                     shard.shared.auth.may(ctx.caller, Permission::Infer, Some(&record.model))?;
                 }
@@ -152,7 +152,7 @@ pub fn answer<'a>(
                 let collected =
                     body::collect_upload(ctx.body, limits, &mut upload, &shard.shared.bodies, 0).await;
                 (ctx.state.body_read, ctx.state.broken) = (collected.is_ok(), collected.is_err());
-                let (file, _room) = collected?;
+                let (file, _reservation) = collected?;
                 backend.put_backbone(file.into_bytes()).await?;
                 Ok(HttpResponse::json(StatusCode::CREATED, &json!({})))
             }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::methods::{Changed, KeptRequest, RequestsResult};
 
-/// All of them, by the names that the table of methods uses.
+/// Returns all schemas, keyed by the names that the method table uses.
 pub(super) fn all() -> Value {
     let mut derived = schema::settings().for_serialize().into_generator();
     derived.subschema_for::<wire::ActivityResult>();
@@ -49,7 +49,7 @@ pub(super) fn list(name: &str) -> Value {
     json!({"type": "array", "items": schema(name)})
 }
 
-/// An object; of its members, those that are always there.
+/// Returns an object schema whose properties are `members`.
 pub(super) fn object(required: &[&str], members: &Value) -> Value {
     json!({"type": "object", "required": required, "properties": members})
 }

@@ -3,7 +3,7 @@
 use lineside_wire::TriggerKind;
 use serde_json::{Value, json};
 
-/// All of them, by name. They refer only to each other.
+/// Returns the station schemas by name. They refer only to each other.
 #[must_use]
 pub fn station_schemas() -> Value {
     let named = |name: &str| json!({"$ref": format!("#/components/schemas/{name}")});

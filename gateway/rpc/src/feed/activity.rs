@@ -1,6 +1,6 @@
-//! The last hour of each model, out of counters that only grow. Pure.
+//! Each model's activity in the last hour, derived from monotonic counters. Pure.
 //!
-//! A call costs nothing for it: every ten seconds the counters are read, and their differences kept.
+//! It adds no cost to a call: the counters are sampled every ten seconds, and their differences are stored.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -14,18 +14,18 @@ use tokio::time::Instant;
 /// How often the counters are read.
 pub(crate) const TICK: Duration = Duration::from_secs(10);
 
-/// Readings that are kept: the first one is a minute old.
+/// The number of readings to keep, so that the oldest is a minute old.
 const READINGS: usize = 7;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Minutes that are shown, the present one included.
+/// The number of minutes to report, including the current one.
 const MINUTES: usize = 60;
 
 /// The last hour of every model.
 #[derive(Default)]
 pub(crate) struct Activity {
-    /// When the present minute began.
+    /// When the current minute began.
     minute: Option<Instant>,
     models: HashMap<ModelName, History>,
 }
@@ -33,9 +33,9 @@ pub(crate) struct Activity {
 #[derive(Default)]
 struct History {
     readings: VecDeque<(Instant, Totals)>,
-    /// The counters when the present minute began.
+    /// The counters at the start of the current minute.
     before: Totals,
-    /// The minutes that are over, the oldest first.
+    /// The completed minutes, oldest first.
     minutes: VecDeque<Minute>,
 }
 
@@ -47,7 +47,7 @@ struct Minute {
 }
 
 impl Activity {
-    /// Takes in the counters as they are now.
+    /// Records a reading of the counters.
     pub(crate) fn tick(&mut self, totals: Vec<(ModelName, Totals)>, now: Instant) {
         let minute = *self.minute.get_or_insert(now);
         let is_over = minute + MINUTE <= now;
@@ -70,34 +70,34 @@ impl Activity {
         }
     }
 
-    /// The models that were used in the last hour, by name, with the counters as they are now.
-    pub(crate) fn show(&self, totals: Vec<(ModelName, Totals)>, now: Instant) -> Vec<ModelActivity> {
-        let nothing = History::default();
-        let shown = totals.into_iter().map(|(name, totals)| {
-            let history = self.models.get(&name).unwrap_or(&nothing);
-            history.show(name, &totals, now)
+    /// Returns the activity of the models used in the last hour, sorted by name. `totals` are the current counters.
+    pub(crate) fn report(&self, totals: Vec<(ModelName, Totals)>, now: Instant) -> Vec<ModelActivity> {
+        let empty = History::default();
+        let reports = totals.into_iter().map(|(name, totals)| {
+            let history = self.models.get(&name).unwrap_or(&empty);
+            history.report(name, &totals, now)
         });
-        let mut models: Vec<_> = shown.filter(|model| model.calls.iter().any(|calls| *calls > 0)).collect();
+        let mut models: Vec<_> = reports.filter(|model| model.calls.iter().any(|calls| *calls > 0)).collect();
         models.sort_by(|a, b| a.name.cmp(&b.name));
         models
     }
 }
 
 impl History {
-    fn show(&self, name: ModelName, totals: &Totals, now: Instant) -> ModelActivity {
+    fn report(&self, name: ModelName, totals: &Totals, now: Instant) -> ModelActivity {
         let present = Minute::between(&self.before, totals);
         let missing = MINUTES - 1 - self.minutes.len();
         let minutes = || self.minutes.iter().chain([&present]);
         let row = |of: fn(&Minute) -> u32| std::iter::repeat_n(0, missing).chain(minutes().map(of)).collect();
         let mut verdicts = BTreeMap::new();
-        for (word, count) in minutes().flat_map(|minute| &minute.verdicts) {
-            *verdicts.entry(word.clone()).or_default() += count;
+        for (verdict, count) in minutes().flat_map(|minute| &minute.verdicts) {
+            *verdicts.entry(verdict.clone()).or_default() += count;
         }
         let start = Totals::default();
         let minute_ago = self.readings.front().map_or(&start, |(_, totals)| totals);
-        // The last reading may be of this moment: the one before it says more.
-        let lately = self.readings.iter().rev().nth(1).or(self.readings.front());
-        let (since, calls) = lately.map_or((TICK, totals.calls), |(at, before)| {
+        // The last reading may be too recent for a meaningful rate, so use the one before it.
+        let recent = self.readings.iter().rev().nth(1).or(self.readings.front());
+        let (since, calls) = recent.map_or((TICK, totals.calls), |(at, before)| {
             (now.saturating_duration_since(*at), totals.calls.wrapping_sub(before.calls))
         });
         ModelActivity {
@@ -115,9 +115,9 @@ impl History {
 
 impl Minute {
     fn between(before: &Totals, after: &Totals) -> Self {
-        let verdicts = after.verdicts.iter().map(|(word, count)| {
-            let known = before.verdicts.iter().find(|(own, _)| own == word).map_or(0, |(_, count)| *count);
-            (word.clone(), count.wrapping_sub(known))
+        let verdicts = after.verdicts.iter().map(|(verdict, count)| {
+            let known = before.verdicts.iter().find(|(own, _)| own == verdict).map_or(0, |(_, count)| *count);
+            (verdict.clone(), count.wrapping_sub(known))
         });
         Self {
             calls: after.calls.wrapping_sub(before.calls),
@@ -127,7 +127,7 @@ impl Minute {
     }
 }
 
-/// The time within which 99 of 100 answers came between two readings; 0 without any.
+/// Returns the p99 latency between two readings in microseconds, or 0 if there were no responses.
 fn p99(before: &[u32; STEPS], after: &[u32; STEPS]) -> u64 {
     let counts = || after.iter().zip(before).map(|(after, before)| u64::from(after.wrapping_sub(*before)));
     let all: u64 = counts().sum();
@@ -143,7 +143,7 @@ fn p99(before: &[u32; STEPS], after: &[u32; STEPS]) -> u64 {
 mod tests {
     use super::*;
 
-    /// Counters after so many good calls of a millisecond and so many failed ones.
+    /// Returns the counters after `good` successful calls of a millisecond each and `failed` failures.
     fn totals(good: u32, failed: u32) -> Vec<(ModelName, Totals)> {
         let mut totals = Totals { calls: good + failed, failed, ..Totals::default() };
         totals.times[16] = good;
@@ -161,25 +161,25 @@ mod tests {
         let start = Instant::now();
         let mut activity = Activity::default();
         let at = |tick: u32| start + TICK * tick;
-        // One good call in every ten seconds, for two hours.
+        // One successful call every ten seconds, for two hours.
         for tick in 0..=720 {
             activity.tick(totals(tick, 0), at(tick));
         }
-        let weld = only(activity.show(totals(720, 3), at(720)));
+        let weld = only(activity.report(totals(720, 3), at(720)));
         assert_eq!(weld.calls, [vec![6; 59], vec![3]].concat());
         assert_eq!((weld.failed[59], weld.failed_now, weld.calls_now), (3, 3, 9));
         assert_eq!((weld.p99_us, weld.verdicts["OK"]), (longest(16), 59 * 6));
-        // Nothing more comes: after an hour nobody speaks of it.
+        // After an hour without calls, the model is omitted.
         for tick in 721..=1_100 {
             activity.tick(totals(720, 3), at(tick));
         }
-        assert!(activity.show(totals(720, 3), at(1_100)).is_empty());
+        assert!(activity.report(totals(720, 3), at(1_100)).is_empty());
     }
 
     #[test]
     fn what_was_called_before_the_first_reading_is_shown_at_once() {
         let activity = Activity::default();
-        let weld = only(activity.show(totals(20, 0), Instant::now()));
+        let weld = only(activity.report(totals(20, 0), Instant::now()));
         assert_eq!((weld.calls.len(), weld.calls[59], weld.calls_now), (MINUTES, 20, 20));
         assert!((weld.rate - 2.0).abs() < 1e-9);
     }

@@ -1,4 +1,4 @@
-//! How loaded each machine is, out of counters that only grow. Pure.
+//! The load of each machine, derived from monotonic counters. Pure.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ pub(super) struct Machine {
     /// Inferences per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     rate: Option<f64>,
-    /// Its part of the inferences of all machines, from 0 to 1.
+    /// The machine's share of all inferences, from 0 to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     share: Option<f64>,
 }
@@ -43,8 +43,8 @@ impl Machines {
         self.rounds.push_back((now, readings));
     }
 
-    /// The machines of the last round, unless that is too old to tell of the present.
-    pub(super) fn show(&self, now: Instant) -> Vec<Machine> {
+    /// Returns the machines of the last round, or none if that round is stale.
+    pub(super) fn report(&self, now: Instant) -> Vec<Machine> {
         let Some((at, last)) = self.rounds.back().filter(|(at, _)| now - *at <= WINDOW) else {
             return Vec::new();
         };
@@ -61,7 +61,7 @@ impl Machines {
         let mut earlier = self.rounds.iter().filter(|(then, _)| *then < at);
         let first = earlier
             .find_map(|(then, round)| Some((at - *then, round.iter().find(|reading| reading.node == node)?)));
-        // Counters begin anew when a machine restarts or unloads a model: then there is no rate for a while.
+        // Counters reset when a machine restarts or unloads a model, which leaves no rate for a while.
         let cpu = first.and_then(|(_, first)| {
             let (before, after) = (first.resources.cpu?, resources.cpu?);
             let total = after.total.checked_sub(before.total).filter(|total| *total > 0)?;
@@ -89,16 +89,16 @@ mod tests {
     #[test]
     fn rates_are_differences_and_a_restarted_machine_has_none() {
         let (mut machines, start) = (Machines::default(), Instant::now());
-        let shown = |machines: &Machines, now| -> Vec<_> {
-            machines.show(now).iter().map(|one| (one.cpu, one.rate, one.share)).collect()
+        let reported = |machines: &Machines, now| -> Vec<_> {
+            machines.report(now).iter().map(|one| (one.cpu, one.rate, one.share)).collect()
         };
         machines.add(vec![reading(1, 100, 1000, 10), reading(2, 0, 0, 0), reading(3, 9, 9, 9)], start);
-        assert_eq!(shown(&machines, start), [(None, None, None); 3]);
+        assert_eq!(reported(&machines, start), [(None, None, None); 3]);
         let later = start + Duration::from_secs(2);
         machines.add(vec![reading(1, 150, 1200, 16), reading(2, 200, 200, 2), reading(3, 1, 1, 1)], later);
         let expected =
             [(Some(0.25), Some(3.0), Some(0.75)), (Some(1.0), Some(1.0), Some(0.25)), (None, None, None)];
-        assert_eq!(shown(&machines, later), expected);
-        assert_eq!(shown(&machines, later + 2 * WINDOW), []);
+        assert_eq!(reported(&machines, later), expected);
+        assert_eq!(reported(&machines, later + 2 * WINDOW), []);
     }
 }

@@ -1,4 +1,4 @@
-//! Removes from the feed what would tell a limited API key the names of other models. Pure.
+//! Redacts the feed, so that a scoped API key cannot learn the names of other models. Pure.
 
 use lineside_diagnosis::ClusterDiagnostic;
 

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::{Call, Document, Entry};
 
-/// What a [`Document`] borrows from.
+/// The storage that a [`Document`] borrows from.
 pub(crate) struct Body(Content);
 
 enum Content {

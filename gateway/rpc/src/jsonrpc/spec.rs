@@ -1,5 +1,5 @@
-//! The fifteen exchanges of section 7 of the JSON-RPC 2.0 specification, compared as JSON. Errors are compared by what the
-//! specification fixes, their codes and ids: messages are ours.
+//! The fifteen exchanges in section 7 of the JSON-RPC 2.0 specification, compared as JSON. Errors are compared by code
+//! and id only, since the specification leaves their messages open.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,6 @@ pub(super) async fn example(call: Call<'_>) -> Outcome {
     Ok(serde_json::value::to_raw_value(&result).expect("JSON"))
 }
 
-/// Answers a body.
 pub(super) async fn answer<'a, F, R>(body: &'a [u8], handle: F) -> Option<Vec<u8>>
 where
     F: Fn(Call<'a>) -> R,
@@ -36,7 +35,7 @@ pub(super) fn block_on<F: Future>(future: F) -> F::Output {
     runtime.block_on(future)
 }
 
-/// One exchange: what it is called, what is sent, what comes back.
+/// An example's name, request and expected response.
 type Exchange = (&'static str, &'static str, Option<Value>);
 
 fn error(code: i32, id: &Value) -> Value {
@@ -133,8 +132,8 @@ fn batches() -> [Exchange; 6] {
     ]
 }
 
-/// Leaves of each error what the specification fixes, after a look at the rest.
-fn fixed(mut answer: Value) -> Value {
+/// Checks the shape of each response, and reduces its error to the code.
+fn normalise(mut answer: Value) -> Value {
     let fix = |response: &mut Value| {
         let members = response.as_object().map_or(0, serde_json::Map::len);
         assert_eq!(members, 3, "jsonrpc, id, and a result or an error: {response}");
@@ -155,8 +154,8 @@ fn the_fifteen_exchanges_of_the_specification_go_as_it_says() {
     let exchanges: Vec<Exchange> = single().into_iter().chain(batches()).collect();
     assert_eq!(exchanges.len(), 15);
     for (name, sent, expected) in exchanges {
-        let answered = block_on(answer(sent.as_bytes(), example));
-        let answered = answered.map(|text| fixed(serde_json::from_slice(&text).expect("JSON")));
-        assert_eq!(answered, expected, "{name}");
+        let response = block_on(answer(sent.as_bytes(), example));
+        let response = response.map(|text| normalise(serde_json::from_slice(&text).expect("JSON")));
+        assert_eq!(response, expected, "{name}");
     }
 }

@@ -7,8 +7,8 @@ use super::{
     *,
 };
 
-/// What comes back for a body, with errors cut down to their numbers.
-fn ask(body: &str) -> Option<Value> {
+/// Returns the response to `body`, with errors reduced to their codes.
+fn respond(body: &str) -> Option<Value> {
     let answer = block_on(answer(body.as_bytes(), example))?;
     let mut answer: Value = serde_json::from_slice(&answer).expect("JSON");
     let cut = |response: &mut Value| {
@@ -31,7 +31,7 @@ fn error(code: i32, id: &Value) -> Value {
 #[test]
 fn an_id_is_echoed_as_it_was_written_and_only_a_missing_one_means_silence() {
     let text = |id: &str| format!(r#"{{"jsonrpc":"2.0","method":"get_data","id":{id}}}"#);
-    let with = |id: &str| ask(&text(id));
+    let with = |id: &str| respond(&text(id));
     for id in [
         "null",
         "0",
@@ -46,9 +46,9 @@ fn an_id_is_echoed_as_it_was_written_and_only_a_missing_one_means_silence() {
         r#""\ud800""#,
         r#""1""#,
     ] {
-        let answered = block_on(answer(text(id).as_bytes(), example)).expect("an answer");
-        let answered = String::from_utf8(answered).expect("text");
-        assert!(answered.ends_with(&format!(r#","id":{id}}}"#)), "{answered}");
+        let response = block_on(answer(text(id).as_bytes(), example)).expect("an answer");
+        let response = String::from_utf8(response).expect("text");
+        assert!(response.ends_with(&format!(r#","id":{id}}}"#)), "{response}");
     }
     for wrong in ["true", "false", "{}", "[]"] {
         assert_eq!(with(wrong), Some(error(-32600, &Value::Null)), "{wrong}");
@@ -59,12 +59,12 @@ fn an_id_is_echoed_as_it_was_written_and_only_a_missing_one_means_silence() {
 fn nothing_that_is_sent_comes_back_longer_than_an_id_or_a_message_may_be() {
     let long =
         |letters: usize| format!(r#"{{"jsonrpc":"2.0","method":"get_data","id":"{}"}}"#, "x".repeat(letters));
-    assert!(ask(&long(ID_BYTES_MAX - 2)).is_some_and(|answer| answer["result"].is_array()));
-    assert_eq!(ask(&long(ID_BYTES_MAX - 1)), Some(error(-32600, &Value::Null)));
+    assert!(respond(&long(ID_BYTES_MAX - 2)).is_some_and(|answer| answer["result"].is_array()));
+    assert_eq!(respond(&long(ID_BYTES_MAX - 1)), Some(error(-32600, &Value::Null)));
     let repeats =
         |_: Call<'_>| std::future::ready(Err(Fault::new(FaultCode::InvalidParams, "ä".repeat(5_000))));
-    let answered = block_on(answer(long(1).as_bytes(), repeats)).expect("an answer");
-    assert!(answered.len() < 2_500, "{} bytes", answered.len());
+    let response = block_on(answer(long(1).as_bytes(), repeats)).expect("an answer");
+    assert!(response.len() < 2_500, "{} bytes", response.len());
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_wrong_envelope_does_not_hide_the_id_that_can_be_read() {
         ("7", Value::Null),
     ];
     for (body, id) in wrong {
-        assert_eq!(ask(body), Some(error(-32600, &id)), "{body}");
+        assert_eq!(respond(body), Some(error(-32600, &id)), "{body}");
     }
 }
 
@@ -94,20 +94,20 @@ fn a_wrong_envelope_does_not_hide_the_id_that_can_be_read() {
 fn a_batch_has_an_end_and_its_calls_run_side_by_side() {
     let call = r#"{"jsonrpc":"2.0","method":"get_data","id":1}"#;
     let batch = |count: usize| format!("[{}]", vec![call; count].join(","));
-    let answers = ask(&batch(BATCH_ENTRIES_MAX)).expect("answers");
+    let answers = respond(&batch(BATCH_ENTRIES_MAX)).expect("answers");
     assert_eq!(answers.as_array().map(Vec::len), Some(BATCH_ENTRIES_MAX));
-    assert_eq!(ask(&batch(BATCH_ENTRIES_MAX + 1)), Some(error(-32600, &Value::Null)));
+    assert_eq!(respond(&batch(BATCH_ENTRIES_MAX + 1)), Some(error(-32600, &Value::Null)));
 
-    // Each call waits for the other: one after another they would never end.
-    let meeting = tokio::sync::Barrier::new(2);
+    // Each call waits for the other, so running them sequentially would deadlock.
+    let barrier = tokio::sync::Barrier::new(2);
     let order = Mutex::new(Vec::new());
     let body = batch(2);
     let meet = |call: Call<'_>| {
         let method = call.method.into_owned();
-        let meeting = &meeting;
+        let barrier = &barrier;
         let order = &order;
         async move {
-            meeting.wait().await;
+            barrier.wait().await;
             order.lock().expect("no panic").push(method);
             Err(Fault::new(FaultCode::Busy, "met"))
         }
@@ -121,13 +121,13 @@ fn what_is_no_json_at_all_is_one_error_and_never_a_stack_overflow() {
     let deep = "[".repeat(100_000);
     let closed = deep.clone() + &"]".repeat(100_000);
     for broken in ["", " ", "{", "[1,", "[1] 2", "{'a':1}", "nul", deep.as_str()] {
-        assert_eq!(ask(broken), Some(error(-32700, &Value::Null)), "{broken:.20}");
+        assert_eq!(respond(broken), Some(error(-32700, &Value::Null)), "{broken:.20}");
     }
     assert_eq!(block_on(answer(b"\"\xff\"", example)).map(|text| text.starts_with(b"{")), Some(true));
-    // One entry, which is no object.
-    assert_eq!(ask(&closed), Some(json!([error(-32600, &Value::Null)])));
+    // A batch of one entry, which is not an object.
+    assert_eq!(respond(&closed), Some(json!([error(-32600, &Value::Null)])));
     let params = format!(r#"{{"jsonrpc":"2.0","method":"foobar","params":{closed},"id":1}}"#);
-    assert_eq!(ask(&params), Some(error(-32601, &json!(1))));
+    assert_eq!(respond(&params), Some(error(-32601, &json!(1))));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::{management, present};
 use crate::services::Shard;
 
-/// Longest wait for a change to be in force at this gateway. It is on the disk by then, and is reported as made.
+/// The maximum wait for a change to take effect at this gateway. It is already on disk, so a timeout is not an error.
 const IN_FORCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The params of `keys.create`. A misspelt restriction must not be skipped.
@@ -91,7 +91,7 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
 pub(super) async fn revoke(shard: &Shard, caller: &Caller, params: &RevokeParams) -> Result<Value, Fault> {
     let authority = authority(shard)?;
     let (rows, bounds) = (authority.keys().await?, shard.shared.auth.delegation(caller));
-    // The text is not repeated: it may be a whole key.
+    // Errors do not quote the id, which may be a whole key.
     let row = rows.iter().find(|row| row.id.to_string() == params.id && bounds.sees(row));
     let row = row.ok_or_else(|| invalid("id: there is no key with this id; keys.list shows them"))?;
     bounds.may_revoke(row).map_err(|why| exceeds("revoke", &why))?;
@@ -100,7 +100,9 @@ pub(super) async fn revoke(shard: &Shard, caller: &Caller, params: &RevokeParams
     Ok(json!({}))
 }
 
-/// Calls are not passed on to a CA host: it would have to believe any member about who asks.
+/// Returns the management backend if this is a CA host.
+///
+/// Calls are not forwarded to a CA host, which would have to trust any member about the caller's identity.
 fn authority(shard: &Shard) -> Result<&dyn Management, Fault> {
     let management = management(shard)?;
     if management.has_authority() {

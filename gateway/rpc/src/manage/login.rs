@@ -1,4 +1,4 @@
-//! `POST /v1/login`, and who a caller is.
+//! `POST /v1/login` and `auth.whoami`.
 
 use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::present;
 use crate::services::Shard;
 
-/// Longest body. Anybody may send one, also where keys are required.
+/// The maximum size of a login body. The route is unauthenticated, even where keys are required.
 const BODY_BYTES_MAX: u64 = 256;
 
 /// `POST /v1/login`: exchanges a code for a session.
@@ -39,7 +39,7 @@ pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpR
         if !is_short || ctx.head.headers.contains_key(header::CONTENT_ENCODING) {
             return Err(malformed());
         }
-        let (json, _room) = ctx.json().await?;
+        let (json, _reservation) = ctx.json().await?;
         let Body { code } = serde_json::from_slice(&json).map_err(|_| malformed())?;
         let session = ctx.shared().auth.log_in(&code, ctx.caller.address)?;
         Ok(HttpResponse::json(StatusCode::OK, &session))

@@ -1,4 +1,4 @@
-//! `samples.install`: pushes the sample models, which the binary carries.
+//! `samples.install`: pushes the sample models that are embedded in the binary.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::services::Shard;
 
-/// Pause between two looks at the models, while a sample loads.
+/// The interval for polling a sample's state while it loads.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Sample {

@@ -17,7 +17,7 @@ pub struct HistoryParams {
     pub(super) model: ModelName,
 }
 
-/// A misspelt `to` must not roll back to another version.
+/// The params of a rollback. Unknown fields are rejected, so that a misspelt `to` cannot select another version.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RollbackParams {
@@ -46,7 +46,7 @@ pub(super) async fn history(
             "manifest": entry.manifest.map(|manifest| manifest.short()),
         })
     });
-    // It names keys and their addresses.
+    // The `by` field reveals key names and client addresses.
     let sees_authors = shard.shared.auth.allows(caller, Permission::Push, Some(model.as_str()));
     let history = record.history.iter().rev().map(|HistoryEntry { at_ms, action, version, by, .. }| {
         let by = if sees_authors { by.as_str() } else { "" };
@@ -62,7 +62,7 @@ pub(super) async fn rollback(
     deadline: Instant,
 ) -> Result<Value, Fault> {
     let params = lineside_wire::RollbackParams { name: model.clone(), to };
-    // Before, while a pipeline that the rollback takes down is still listed.
+    // Find the dependents first, while a pipeline that the rollback takes down is still listed.
     let warnings = Dependents::of(shard, caller, &model).await.warnings(&model);
     let mut result = json!(management(shard)?.rollback(params, caller.to_string(), deadline).await?);
     if !warnings.is_empty() {
@@ -84,7 +84,7 @@ pub(super) async fn check_rollback(
     )
 }
 
-/// What a version does now, and the machines on which it serves.
+/// Returns a version's current state, and the machines that serve it.
 fn state<'a>(
     entry: &DesiredVersion,
     name: &ModelName,

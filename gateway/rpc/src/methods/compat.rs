@@ -20,7 +20,7 @@ use super::{
 pub struct Row {
     pub method: Method,
     pub name: &'static str,
-    /// What its caller must be allowed; `None` where anybody may.
+    /// The required permission, or `None` if the method is open to all callers.
     pub permission: Option<Permission>,
     pub summary: &'static str,
     pub takes: &'static [Param],
@@ -41,10 +41,10 @@ impl Row {
     }
 }
 
-/// The row of the method with this name.
+/// Looks up a method by name.
 ///
 /// # Errors
-/// There is no such method on this wire, or it is newer than 0.5.0.
+/// The transport has no such method, or it is newer than 0.5.0.
 pub fn find(name: &str, wire: Wire) -> Result<&'static Row, Fault> {
     static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| table::rows().filter_map(Row::of).collect());
     let spec = table::lookup(name, wire)?;

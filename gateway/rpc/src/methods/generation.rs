@@ -17,13 +17,13 @@ use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem,
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::json::{Extra, ITEM, RpcContext, broken, by_name};
+use super::json::{Extra, ITEM, RpcContext, by_name, encoding_fault};
 use crate::{
     jsonrpc::{self, Call, Id, Outcome},
     socket::{Out, Outbox},
 };
 
-/// The params beside the options of every generation.
+/// The params that `generate_text` adds to the common generation options.
 const OWN_FIELDS: &[Field] =
     &[Field::honoured("model"), Field::honoured("version"), Field::honoured("prompt")];
 
@@ -48,34 +48,34 @@ impl RpcContext<'_> {
         let source = flight.source.clone();
         logged.flight = Some(flight);
         let model = model.name;
-        let written = match items {
+        let generated = match items {
             Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
             None => {
                 let FinishedGeneration { text, reasoning, tool_calls, end, .. } = text.whole().await?;
                 GeneratedText { reasoning, tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
-        let json =
-            serde_json::to_string(&GeneratedText { source, ..written }).map_err(|error| broken(&error))?;
-        let room = self.shard.shared.bodies.reserve(json.len())?;
-        self.held(json, room)
+        let json = serde_json::to_string(&GeneratedText { source, ..generated })
+            .map_err(|error| encoding_fault(&error))?;
+        let reservation = self.shard.shared.bodies.reserve(json.len())?;
+        self.hold(json, reservation)
     }
 }
 
-/// Returns a copy of params that have an escape which may be half a surrogate pair, without such halves.
+/// Returns a copy of `params` with lone surrogates repaired, or `None` if no escape could be one.
 fn repaired(params: &RawValue) -> Option<Box<RawValue>> {
     let json = Some(params.get()).filter(|json| json.contains(r"\ud") || json.contains(r"\uD"))?;
     serde_json::from_slice(&repair_surrogates(Bytes::copy_from_slice(json.as_bytes()))).ok()
 }
 
-/// Reads the params of a text. Pure.
+/// Parses the params of `generate_text`. Pure.
 ///
 /// # Errors
-/// Says in words which part of them is wrong.
+/// A param is invalid. The message names it.
 pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
     let params = by_name(params)?;
-    let wrong = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-    let text: TextParams<'_> = serde_json::from_str(params).map_err(wrong)?;
+    let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
+    let text: TextParams<'_> = serde_json::from_str(params).map_err(invalid)?;
     let fields = if text.messages.is_some() { MESSAGES_FIELDS } else { PROMPT_FIELDS };
     // Released callers find the reasoning in `text`.
     let options = GenerationOptions::read(&[OWN_FIELDS, RPC_FIELDS, fields], params.as_bytes(), false)?;
@@ -98,10 +98,10 @@ pub struct TextParams<'a> {
 }
 
 impl<'a> TextParams<'a> {
-    /// What the text follows.
+    /// Returns the prompt: a text to complete, or a chat.
     ///
     /// # Errors
-    /// There is nothing, or more than one thing.
+    /// Neither or both of `prompt` and `messages` are given.
     pub fn prompt(&self) -> Result<Prompt<'a>, Fault> {
         match (self.prompt, self.messages) {
             (Some(prompt), None) => Ok(Prompt::Text { prompt }),
@@ -166,7 +166,7 @@ impl<'a> GeneratedText<'a> {
     }
 }
 
-/// Sends a text token by token, and gives its end.
+/// Streams a generation as one notification per token, and returns the final result.
 async fn stream_text<'a>(
     outbox: &Outbox,
     id: Id<'_>,
@@ -180,17 +180,17 @@ async fn stream_text<'a>(
         item: GeneratedItem,
     }
     let mut number = 0;
-    let mut ended = None;
+    let mut last_end = None;
     while let Some(item) = text.next().await? {
         // A keep-alive. The WebSocket has its own.
         if item == GeneratedItem::default() {
             continue;
         }
-        ended = item.end;
+        last_end = item.end;
         let text = jsonrpc::notification(ITEM, &Item { id, number, item });
-        // The connection that nobody writes any more is gone, and with it this call.
+        // Fails only if the connection has closed, which also cancels this call.
         drop(outbox.send(Out::Text(text, None)).await);
         number += 1;
     }
-    Ok(GeneratedText::new(model, ended, None, Some(number)))
+    Ok(GeneratedText::new(model, last_end, None, Some(number)))
 }

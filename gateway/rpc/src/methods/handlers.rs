@@ -21,7 +21,7 @@ pub(crate) struct Request<'a> {
     pub(crate) deadline: Instant,
 }
 
-/// The params of a call, as its wire encodes them.
+/// The params of a call, in its transport's encoding.
 pub(crate) enum EncodedParams<'a> {
     Json(Json<'a>),
     MessagePack(&'a [u8]),
@@ -40,7 +40,7 @@ pub(super) fn list_requests(request: Request<'_>) -> Response<'_> {
     Box::pin(async move {
         let After { after } = request.params.read()?;
         let lists = answer_query(request.shard, &Query::Requests(after));
-        // Ids and addresses are then texts in MessagePack too.
+        // Going through JSON makes ids and addresses strings in MessagePack too.
         Ok(RpcResult::Scoped(serde_json::json!(lists.seen_by(&request.shard.shared, request.caller))))
     })
 }

@@ -44,10 +44,10 @@ use crate::{
     stations::request_part,
 };
 
-/// The notification with a part of a streamed result.
+/// The notification that carries one item of a streamed result.
 pub(super) const ITEM: &str = "$/item";
 
-/// As much of a call's id as is written down: longer ones are none that anybody looks for.
+/// Call ids are truncated to this length in logs, which is enough to search for them.
 const ID_CHARS_MAX: usize = 64;
 
 /// `POST /rpc`.
@@ -56,7 +56,7 @@ pub fn answer<'a>(
     ctx: &'a mut RequestContext<'_>,
 ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
     Box::pin(async move {
-        let (bytes, room) = ctx.json().await?;
+        let (bytes, reservation) = ctx.json().await?;
         let _permit = ctx.enter()?;
         let body = Body::read(bytes).await;
         let document = body.document();
@@ -70,60 +70,60 @@ pub fn answer<'a>(
         context.upload = ctx.upload();
         context.headers = Some(&ctx.head.headers);
         context.query = ctx.head.uri.query().unwrap_or_default();
-        // The request has paid for its first call at the gateway, and has that one's place.
-        context.paid = AtomicBool::new(true);
+        // The HTTP request's rate limit charge and permit cover its first call.
+        context.is_admitted = AtomicBool::new(true);
         let retry_after = || shard.shared.limits.retry_after(caller);
-        let answered = document.answer_limited(|call| context.call(call), retry_after).await;
-        // The request is no longer held, so the answer may take its room.
-        drop((body, room));
-        let mut answer = match answered {
+        let encoded = document.answer_limited(|call| context.call(call), retry_after).await;
+        // Release the request's memory first, so that the response can reserve it.
+        drop((body, reservation));
+        let mut response = match encoded {
             Some(json) => {
-                let room = context.room(json.len())?;
-                HttpResponse::text(StatusCode::OK, "application/json", json).holding(room)
+                let reservation = context.reserve_response(json.len())?;
+                HttpResponse::text(StatusCode::OK, "application/json", json).holding(reservation)
             }
             None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
         };
         let ignored = std::mem::take(context.ignored.get_mut().unwrap_or_else(PoisonError::into_inner));
-        if let Some(flight) = context.worked() {
-            answer = answer.by(flight);
+        if let Some(flight) = context.single_flight() {
+            response = response.by(flight);
         }
         ctx.state.ignored.extend(&ignored);
-        Ok(answer)
+        Ok(response)
     })
 }
 
-/// What the calls of one request or message have together.
+/// The state that the calls of one HTTP request or WebSocket message share.
 pub(crate) struct RpcContext<'a> {
     pub shard: &'a Shard,
     pub caller: &'a Caller,
     wire: Wire,
     pub arrived: Instant,
     upload: UploadTimes,
-    /// The `X-Request-Id` of the request, or of the one that became the connection.
+    /// The `X-Request-Id` of the request, or of the WebSocket handshake.
     pub id: String,
     /// Whether each inference has an id and a span of its own. A single call has those of its request.
     is_one_of_many: bool,
-    /// The time that the request's head names.
+    /// The timeout from the request headers.
     pub timeout: Option<Duration>,
     pub traceparent: Option<String>,
-    /// The key that draws its inferences to one node, where the head names one.
+    /// The affinity key from the request headers, which routes inferences to the same node.
     pub affinity: Option<String>,
     /// The request's headers, which are read only for a result with URLs and for a trigger's part number.
     pub headers: Option<&'a HeaderMap>,
-    /// The query of a `POST`, which can hold that number too.
+    /// The query string of a `POST`, which can also hold a trigger's part number.
     query: &'a str,
-    /// Whether the next call is charged already, and has its place.
-    pub(crate) paid: AtomicBool,
-    /// Where the parts of a streamed result go; `None` where there are none.
+    /// Whether the next call is already charged to the rate limit and holds a permit.
+    pub(crate) is_admitted: AtomicBool,
+    /// The channel for the items of streamed results, or `None` if the transport cannot stream.
     pub items: Option<Outbox>,
-    /// Bytes that the results may still have; `None` of a single request, which only the gateway's room limits.
-    left: Mutex<Option<usize>>,
-    /// Who worked: one entry per inference.
-    work: Mutex<Vec<Flight>>,
+    /// The bytes left for a batch's results. `None` for a single call, which only the memory budget limits.
+    bytes_left: Mutex<Option<usize>>,
+    /// One entry per inference, recording where it ran.
+    flights: Mutex<Vec<Flight>>,
     /// The params that have no effect.
     ignored: Mutex<IgnoredFields>,
-    /// The room of all answers.
-    room: Mutex<Option<Reservation>>,
+    /// The memory reserved for all results.
+    reservation: Mutex<Option<Reservation>>,
 }
 
 impl<'a> RpcContext<'a> {
@@ -134,8 +134,8 @@ impl<'a> RpcContext<'a> {
         arrived: Instant,
         entries: usize,
     ) -> Self {
-        // The results of a batch are held until the last of them is there, so together they may be as long as a body.
-        let left = (entries > 1).then_some(shard.shared.config().body_bytes_max);
+        // A batch's results are buffered until the last one completes, so the body size limit applies to their total.
+        let bytes_left = (entries > 1).then_some(shard.shared.config().body_bytes_max);
         Self {
             shard,
             caller,
@@ -149,23 +149,23 @@ impl<'a> RpcContext<'a> {
             affinity: None,
             headers: None,
             query: "",
-            paid: AtomicBool::new(false),
+            is_admitted: AtomicBool::new(false),
             items: None,
-            left: Mutex::new(left),
-            work: Mutex::default(),
+            bytes_left: Mutex::new(bytes_left),
+            flights: Mutex::default(),
             ignored: Mutex::default(),
-            room: Mutex::default(),
+            reservation: Mutex::default(),
         }
     }
 
-    /// Returns where the caller reaches this gateway.
+    /// Returns the base URL at which the caller reaches this gateway.
     pub(crate) fn base(&self) -> Result<BaseUrl, Fault> {
         self.headers.map_or_else(|| Ok(BaseUrl::default()), BaseUrl::of)
     }
 
     pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight.clone());
-        self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
+        self.flights.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
     }
 
     /// Notes params that have no effect. Only an HTTP response has a header to name them.
@@ -181,36 +181,36 @@ impl<'a> RpcContext<'a> {
     }
 
     fn keep(&self, more: Reservation) {
-        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
-        match &mut *room {
-            Some(room) => room.join(more),
+        let mut reservation = self.reservation.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *reservation {
+            Some(reservation) => reservation.join(more),
             none => *none = Some(more),
         }
     }
 
-    /// The room of an answer so long. Results have theirs already; ids, errors and commas come to it.
+    /// Takes the results' reservation and grows it to `bytes`, which also covers ids, errors and separators.
     ///
     /// # Errors
-    /// There is none. What was called has run.
-    pub(crate) fn room(&self, answer: usize) -> Result<Reservation, Fault> {
-        let room = self.room.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let mut room = room.map_or_else(|| self.shard.shared.bodies.reserve(0), Ok)?;
-        room.cover(answer).map_err(has_run)?;
-        Ok(room)
+    /// The memory budget is exhausted. The fault is marked as executed.
+    pub(crate) fn reserve_response(&self, bytes: usize) -> Result<Reservation, Fault> {
+        let reservation = self.reservation.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut reservation = reservation.map_or_else(|| self.shard.shared.bodies.reserve(0), Ok)?;
+        reservation.cover(bytes).map_err(has_run)?;
+        Ok(reservation)
     }
 
-    /// Who worked for this request, when it was one inference: an answer's head can name only one.
-    pub(crate) fn worked(self) -> Option<Flight> {
-        let mut work = self.work.into_inner().unwrap_or_else(PoisonError::into_inner);
-        work.pop().filter(|_| work.is_empty())
+    /// Returns the flight if the request ran exactly one inference, since response headers can describe only one.
+    pub(crate) fn single_flight(self) -> Option<Flight> {
+        let mut flights = self.flights.into_inner().unwrap_or_else(PoisonError::into_inner);
+        flights.pop().filter(|_| flights.is_empty())
     }
 
-    /// Takes `bytes` off what the results may have together.
+    /// Deducts `bytes` from the size limit of a batch's results.
     fn spend(&self, bytes: usize) -> Result<(), Fault> {
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(left) = &mut *left else { return Ok(()) };
-        match left.checked_sub(bytes) {
-            Some(rest) => *left = rest,
+        let mut bytes_left = self.bytes_left.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(bytes_left) = &mut *bytes_left else { return Ok(()) };
+        match bytes_left.checked_sub(bytes) {
+            Some(rest) => *bytes_left = rest,
             None => {
                 let text = "the results of the batch are longer together than a body may be (body_bytes_max): ask in \
                             several batches";
@@ -222,9 +222,9 @@ impl<'a> RpcContext<'a> {
 }
 
 impl RpcContext<'_> {
-    /// Runs one call of its wire.
+    /// Admits and runs one call.
     pub(crate) async fn call(&self, call: Call<'_>) -> Outcome {
-        let row = if self.paid.swap(false, Ordering::Relaxed) {
+        let row = if self.is_admitted.swap(false, Ordering::Relaxed) {
             return self.run(table::lookup(&call.method, self.wire)?, &call).await;
         } else {
             self.shard.admit(self.caller, Cost::ONE, || self.logged(&call))?;
@@ -250,21 +250,22 @@ impl RpcContext<'_> {
                 RpcCall::Ready(Box::new(handler(request).await?))
             }
         };
-        let given = match decoded {
+        let output = match decoded {
             RpcCall::Query(query) => answer_query(self.shard, &query),
-            RpcCall::Work(mut asked) => {
-                if let (Work::TriggerStation(params), Some(headers)) = (&mut asked, self.headers) {
+            RpcCall::Work(mut operation) => {
+                if let (Work::TriggerStation(params), Some(headers)) = (&mut operation, self.headers) {
                     params.part = request_part(params.part.take(), self.query, headers)?;
                 }
-                let deadline = asked.deadline(shared, self.arrived, self.timeout) + self.upload.extension;
-                work(self.shard, &self.caller.clone().local_only(call.is_local_only), asked, deadline).await?
+                let deadline = operation.deadline(shared, self.arrived, self.timeout) + self.upload.extension;
+                work(self.shard, &self.caller.clone().local_only(call.is_local_only), operation, deadline)
+                    .await?
             }
             RpcCall::Jobs(request) => {
                 let service = self.shard.job_service(&self.caller.clone().local_only(call.is_local_only));
                 let service = service.under(self.base()?);
                 RpcResult::Jobs(request.call(&service).await?)
             }
-            RpcCall::Ready(given) => *given,
+            RpcCall::Ready(output) => *output,
             RpcCall::Infer => {
                 let mut logged = self.logged(call);
                 let outcome = self.infer(call, &mut logged).await;
@@ -284,22 +285,22 @@ impl RpcContext<'_> {
                 let document = discover::document();
                 let document =
                     self.base()?.in_json(document.as_bytes()).unwrap_or_else(|| document.to_owned());
-                return self.held(document, shared.bodies.reserve(0)?);
+                return self.hold(document, shared.bodies.reserve(0)?);
             }
-            // A WebSocket serves it before it comes here, and POST does not have it.
+            // The WebSocket session intercepts subscriptions, and `POST /rpc` has none.
             RpcCall::Watch => return Err(table::unserved(row)),
         };
-        let json =
-            serde_json::to_string(&given.seen_by(shared, self.caller)).map_err(|error| broken(&error))?;
-        let room = shared.bodies.reserve(json.len())?;
-        self.held(json, room)
+        let json = serde_json::to_string(&output.seen_by(shared, self.caller))
+            .map_err(|error| encoding_fault(&error))?;
+        let reservation = shared.bodies.reserve(json.len())?;
+        self.hold(json, reservation)
     }
 
     pub(crate) fn logged(&self, call: &Call<'_>) -> LoggedRequest {
-        let own = call.id.map_or("", |id| id.get()).trim_matches('"');
-        let own: String = own.chars().take(ID_CHARS_MAX).collect();
+        let call_id = call.id.map_or("", |id| id.get()).trim_matches('"');
+        let call_id: String = call_id.chars().take(ID_CHARS_MAX).collect();
         let route = if self.wire == Wire::Socket { endpoints::RPC_SOCKET } else { endpoints::RPC };
-        let id = if self.is_one_of_many { format!("{}/{own}", self.id) } else { self.id.clone() };
+        let id = if self.is_one_of_many { format!("{}/{call_id}", self.id) } else { self.id.clone() };
         LoggedRequest::new(id, route, self.arrived).by(self.caller)
     }
 
@@ -320,7 +321,7 @@ impl RpcContext<'_> {
             if self.is_one_of_many { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
         let envelope = Envelope {
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
-            // Every call has one, whatever its method.
+            // Every call already holds a permit, whatever its method.
             has_permit: true,
             is_local_only: call.is_local_only,
             ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
@@ -333,8 +334,8 @@ impl RpcContext<'_> {
         let json_bytes = call.params.map_or(0, |params| params.get().len());
         let (extra, request) = if worker_pool::is_large(json_bytes) {
             // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
-            let (room, params) = (bodies.reserve(json_bytes)?, call.params.map(RawValue::to_owned));
-            worker_pool::run(json_bytes, move || (inference(params.as_deref()), room).0).await?
+            let (reservation, params) = (bodies.reserve(json_bytes)?, call.params.map(RawValue::to_owned));
+            worker_pool::run(json_bytes, move || (inference(params.as_deref()), reservation).0).await?
         } else {
             inference(call.params)?
         };
@@ -345,53 +346,57 @@ impl RpcContext<'_> {
         }
         logged.is_for(request.params.model.as_str());
         self.ignore(&request.ignored);
-        let made = bodies.reserve(request.made)?;
+        let input_reservation = bodies.reserve(request.made)?;
         if request.wants.any_binary() {
             let text = "JSON-RPC carries no binary tensor data: ask for base64 (encoding), or use POST /v2/models/{model}/infer";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let (request, id, wants) = request.into_parts();
         let outcome = self.inference(call, logged, &extra).infer(request).await;
-        let Inferred { reply, mut room, flight, .. } = outcome.map_err(|error| self.failed(logged, error))?;
+        let Inferred { reply, room: mut reservation, flight, .. } =
+            outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
-        drop(made);
+        drop(input_reservation);
         let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);
         let write = move || {
             let json = oip::write(reply, id.as_deref(), &wants)?.json;
-            room.grow(json.len()).map_err(has_run)?;
-            let json = String::from_utf8(json).map_err(|error| broken(&error))?;
-            Ok::<_, Fault>((RawValue::from_string(json).map_err(|error| broken(&error))?, room))
+            reservation.grow(json.len()).map_err(has_run)?;
+            let json = String::from_utf8(json).map_err(|error| encoding_fault(&error))?;
+            Ok::<_, Fault>((
+                RawValue::from_string(json).map_err(|error| encoding_fault(&error))?,
+                reservation,
+            ))
         };
-        let (json, room) = worker_pool::run(json_bytes, write).await?;
+        let (json, reservation) = worker_pool::run(json_bytes, write).await?;
         match items {
-            Some((outbox, id)) => stream(outbox, id, json, room).await,
-            None => self.held_raw(json, room),
+            Some((outbox, id)) => stream(outbox, id, json, reservation).await,
+            None => self.hold_raw(json, reservation),
         }
     }
 
-    /// A result, and the room that it takes until it is written.
-    pub(super) fn held(&self, json: String, room: Reservation) -> Outcome {
-        self.held_raw(RawValue::from_string(json).map_err(|error| broken(&error))?, room)
+    /// Converts `json` to a result, and holds its reservation until the response is written.
+    pub(super) fn hold(&self, json: String, reservation: Reservation) -> Outcome {
+        self.hold_raw(RawValue::from_string(json).map_err(|error| encoding_fault(&error))?, reservation)
     }
 
-    pub(super) fn held_raw(&self, json: Box<RawValue>, room: Reservation) -> Outcome {
+    pub(super) fn hold_raw(&self, json: Box<RawValue>, reservation: Reservation) -> Outcome {
         self.spend(json.get().len())?;
-        self.keep(room);
+        self.keep(reservation);
         Ok(json)
     }
 }
 
-/// Reads the params of an inference. Pure.
+/// Parses the params of an inference. Pure.
 ///
 /// # Errors
-/// Says in words which part of them is wrong, and what it should be.
+/// A param is invalid. The message names it and the expected value.
 pub fn inference(params: Option<&RawValue>) -> Result<(Extra, InferRequest), Fault> {
     let params = by_name(params)?;
     Ok((Extra::read(params)?, oip::parse_named(params)?))
 }
 
-/// Sends the one part of a streamed result that a model gives today, and gives its end.
-async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, room: Reservation) -> Outcome {
+/// Streams an inference's result as a single item, and returns the final response.
+async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, reservation: Reservation) -> Outcome {
     #[derive(Serialize)]
     struct Item<'a> {
         id: Id<'a>,
@@ -404,8 +409,8 @@ async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, room: Reservat
     }
 
     let text = jsonrpc::notification(ITEM, &Item { id, number: 0, item });
-    // The connection that nobody writes any more is gone, and with it this call.
-    drop(outbox.send(Out::Text(text, Some(room))).await);
+    // Fails only if the connection has closed, which also cancels this call.
+    drop(outbox.send(Out::Text(text, Some(reservation))).await);
     result(&StreamEnd { items: 1 })
 }
 
@@ -419,21 +424,21 @@ impl Params for Json<'_> {
     }
 }
 
-/// The params of a method of this crate's own, such as `$/cancelRequest`.
+/// Parses the params of a method that this crate defines, such as `$/cancelRequest`.
 ///
 /// # Errors
-/// They are others.
+/// The params are invalid.
 pub fn params<'a, T: Deserialize<'a>>(params: Option<&'a RawValue>) -> Result<T, Fault> {
     let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
     serde_json::from_str(by_name(params)?).map_err(invalid)
 }
 
-/// A result of this crate's own.
+/// Serialises the result of a method that this crate defines.
 pub fn result<T: Serialize>(value: &T) -> Outcome {
-    serde_json::value::to_raw_value(value).map_err(|error| broken(&error))
+    serde_json::value::to_raw_value(value).map_err(|error| encoding_fault(&error))
 }
 
-/// What an inference's params have beside the Open Inference Protocol's: over a socket there is no head to say it.
+/// The inference params beyond the Open Inference Protocol's. A WebSocket message has no headers to carry them.
 #[derive(Default, Deserialize)]
 pub struct Extra {
     #[serde(default)]
@@ -446,7 +451,7 @@ pub struct Extra {
 
 impl Extra {
     /// # Errors
-    /// One of them is there and is none.
+    /// A field is present but invalid.
     pub(super) fn read(params: &str) -> Result<Self, Fault> {
         let extra: Self = serde_json::from_str(params)
             .map_err(|error| Fault::new(FaultCode::InvalidParams, format!("params: {error}")))?;
@@ -468,7 +473,7 @@ impl Extra {
     }
 }
 
-/// The text of the params, which are given by name.
+/// Returns the JSON text of by-name params, and rejects positional ones.
 pub(super) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
     let params = params.map_or("{}", RawValue::get);
     if params.starts_with('{') {
@@ -479,6 +484,6 @@ pub(super) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
     }
 }
 
-pub(super) fn broken(error: &dyn std::error::Error) -> Fault {
+pub(super) fn encoding_fault(error: &dyn std::error::Error) -> Fault {
     Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
 }

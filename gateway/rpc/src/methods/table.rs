@@ -1,4 +1,4 @@
-//! The methods of the gateway, on every wire: one row each.
+//! The method table: one row per gateway method, for all transports.
 
 mod commissioning;
 mod manage;
@@ -22,7 +22,7 @@ use crate::manage::ManageMethod;
 pub use commissioning::CommissioningMethod;
 pub use records::RecordMethod;
 
-/// How a call comes.
+/// The transport of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
     /// `POST /rpc`.
@@ -33,12 +33,12 @@ pub enum Wire {
     Quic,
 }
 
-/// What the gateway can be asked.
+/// A gateway method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Infer,
     GenerateText,
-    /// Over QUIC, `infer` names the task.
+    /// A task method. Over QUIC, `infer` names the task instead.
     Task(TaskRoute),
     ModelsList,
     ModelsGet,
@@ -49,7 +49,7 @@ pub enum Method {
     ClusterMembers,
     ClusterStatus,
     JobsSubscribe,
-    /// Over QUIC the member itself serves it, before the gateway is asked.
+    /// `cluster.watch`. Over QUIC, the member serves it before it reaches the gateway.
     ClusterWatch,
     GatewayActivity,
     GatewayWatch,
@@ -57,11 +57,11 @@ pub enum Method {
     UpstreamsCheck,
     StationsList,
     StationsTrigger,
-    /// Over QUIC the member itself serves it.
+    /// `stations.switch`. Over QUIC, the member serves it.
     StationsSwitch,
     RequestsList,
     RequestsGet,
-    /// Over QUIC the member itself takes orders, from administrators.
+    /// A command to a member. Over QUIC, administrators send it to that member directly.
     Member(Order),
     TokensCreate,
     Manage(ManageMethod),
@@ -71,7 +71,7 @@ pub enum Method {
     Discover,
 }
 
-/// One of the params.
+/// The description of a method's param.
 #[derive(Clone, Copy, Debug)]
 pub struct Param {
     pub name: &'static str,
@@ -81,12 +81,12 @@ pub struct Param {
     pub schema: &'static str,
 }
 
-/// One method: what it is called, who may call it and how, what it takes and gives.
+/// A method's name, permission, transports, params and result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MethodSpec {
     pub(crate) dispatch: Dispatch,
     pub(crate) name: &'static str,
-    /// What its caller must be allowed; `None` where anybody may.
+    /// The required permission, or `None` if the method is open to all callers.
     pub(crate) permission: Option<Permission>,
     pub(crate) wires: &'static [Wire],
     pub(crate) summary: &'static str,
@@ -107,14 +107,14 @@ impl MethodSpec {
 pub(crate) enum Dispatch {
     /// Through the released enums, which cannot gain a variant or a param.
     Variant(Method),
-    /// Directly. A new method takes this way.
+    /// Directly to a function. New methods use this.
     Handler(Handler),
 }
 
-/// The document of all this. OpenRPC gives it its name.
+/// The method that returns the OpenRPC document. OpenRPC prescribes its name.
 const DISCOVER: &str = "rpc.discover";
 
-/// The changes of all jobs, on the wire that has notifications.
+/// The method that subscribes to job changes. It needs notifications, and therefore a WebSocket.
 pub(crate) const JOBS_SUBSCRIBE: &str = "jobs.subscribe";
 
 const ALL: &[Wire] = &[Wire::Http, Wire::Socket, Wire::Quic];
@@ -131,7 +131,7 @@ const fn optional(name: &'static str, schema: &'static str, summary: &'static st
 }
 
 /// A method whose model does the pre- and postprocessing.
-const fn of_task(
+const fn task_row(
     route: TaskRoute,
     name: &'static str,
     takes: &'static [Param],
@@ -144,8 +144,8 @@ const fn of_task(
     }
 }
 
-/// A method about jobs. They are allowed to whoever may run models.
-const fn of_jobs(
+/// A job method. These require the same permission as inference.
+const fn job_row(
     call: JobMethod,
     name: &'static str,
     takes: &'static [Param],
@@ -155,8 +155,8 @@ const fn of_jobs(
     row(Method::Jobs(call), name, Some(Permission::Infer), takes, gives, summary)
 }
 
-/// An operator's order to one machine.
-const fn of_member(order: Order, permission: Permission, summary: &'static str) -> MethodSpec {
+/// A method that sends an operator's command to one member.
+const fn member_row(order: Order, permission: Permission, summary: &'static str) -> MethodSpec {
     const NODE: &[Param] = &[needed("node", "NodeId", "The id of the machine.")];
     MethodSpec {
         wires: JSON,
@@ -208,15 +208,15 @@ const TABLE: &[MethodSpec] = &[
         "GeneratedText",
         "Generates a chat response or a completion with a language model.",
     ),
-    of_task(
+    task_row(
         TaskRoute::Predict,
         gateway_method::PREDICT,
         PREDICT,
         "Prediction",
         "Runs a model on an image, a text or a table.",
     ),
-    of_task(TaskRoute::Embed, gateway_method::EMBED, EMBED, "Embeddings", "Creates embeddings of texts."),
-    of_task(
+    task_row(TaskRoute::Embed, gateway_method::EMBED, EMBED, "Embeddings", "Creates embeddings of texts."),
+    task_row(
         TaskRoute::Rerank,
         gateway_method::RERANK,
         RERANK,
@@ -266,9 +266,9 @@ const TABLE: &[MethodSpec] = &[
         "StatisticsResult",
         "Returns model statistics, summed over the nodes.",
     ),
-    of_jobs(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Submits a job."),
-    of_jobs(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "Returns a job with its result."),
-    of_jobs(
+    job_row(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Submits a job."),
+    job_row(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "Returns a job with its result."),
+    job_row(
         JobMethod::List,
         method::JOBS_LIST,
         &[
@@ -280,9 +280,9 @@ const TABLE: &[MethodSpec] = &[
         "Jobs",
         "Lists the caller's jobs, newest first.",
     ),
-    of_jobs(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels an unfinished job."),
-    of_jobs(JobMethod::Retry, method::JOBS_RETRY, &[JOB], "Job", "Retries a failed or cancelled job."),
-    of_jobs(
+    job_row(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels an unfinished job."),
+    job_row(JobMethod::Retry, method::JOBS_RETRY, &[JOB], "Job", "Retries a failed or cancelled job."),
+    job_row(
         JobMethod::Watch,
         method::JOBS_WATCH,
         &[
@@ -433,9 +433,9 @@ const TABLE: &[MethodSpec] = &[
             "Returns the image and response of a request, if gateway.recent keeps them.",
         )
     },
-    of_member(Order::Cordon, Permission::Cordon, "Cordons a machine: it accepts no new work."),
-    of_member(Order::Undrain, Permission::Cordon, "Uncordons a machine: it accepts work again."),
-    of_member(
+    member_row(Order::Cordon, Permission::Cordon, "Cordons a machine: it accepts no new work."),
+    member_row(Order::Undrain, Permission::Cordon, "Uncordons a machine: it accepts work again."),
+    member_row(
         Order::Drain,
         Permission::Drain,
         "Drains a machine: it finishes running requests, leaves the cluster and exits.",
@@ -461,38 +461,38 @@ const TABLE: &[MethodSpec] = &[
     },
 ];
 
-/// The row of the method with this name.
+/// Looks up a method by name.
 ///
 /// # Errors
-/// There is no such method on this wire; the text says which there are, or where it is.
+/// The transport has no such method. The message lists the available methods, or the transports that serve this one.
 pub(crate) fn lookup(name: &str, wire: Wire) -> Result<&'static MethodSpec, Fault> {
     let row = rows().find(|row| row.name == name);
     if let Some(row) = row.filter(|row| row.wires.contains(&wire)) {
         return Ok(row);
     }
     let text = match row {
-        Some(row) => format!("{} is served over {} only", row.name, places(row.wires)),
+        Some(row) => format!("{} is served over {} only", row.name, transport_names(row.wires)),
         None => {
-            let here = rows().filter(|row| row.wires.contains(&wire));
-            let names: Vec<_> = here.map(|row| row.name).collect();
+            let available = rows().filter(|row| row.wires.contains(&wire));
+            let names: Vec<_> = available.map(|row| row.name).collect();
             format!("unknown method; the available methods are {}", names.join(", "))
         }
     };
     Err(Fault::new(FaultCode::MethodNotFound, text))
 }
 
-/// The fault of a method that another wire, or another part of the process, serves.
+/// Returns the fault for a method that another transport or component serves.
 pub(crate) fn unserved(row: &MethodSpec) -> Fault {
     Fault::new(FaultCode::MethodNotFound, format!("this gateway does not serve {}", row.name))
 }
 
-fn places(wires: &[Wire]) -> String {
-    let place = |wire: &Wire| match wire {
+fn transport_names(wires: &[Wire]) -> String {
+    let label = |wire: &Wire| match wire {
         Wire::Http => "HTTP (POST /rpc)",
         Wire::Socket => "WebSocket (/rpc/ws)",
         Wire::Quic => "QUIC",
     };
-    wires.iter().map(place).collect::<Vec<_>>().join(" and ")
+    wires.iter().map(label).collect::<Vec<_>>().join(" and ")
 }
 
 #[cfg(test)]
@@ -521,13 +521,13 @@ mod tests {
     #[test]
     fn a_certificate_may_over_https_what_the_table_of_roles_lets_it_over_quic() {
         let shared = Shared::new(GatewayConfig::default());
-        // What comes by JSON-RPC alone is in no table of roles, or means another machine there.
+        // Methods that only JSON-RPC has are absent from the role table, or address another machine there.
         let both = |row: &&MethodSpec| row.wires.contains(&Wire::Quic);
         for row in rows().filter(both) {
             for role in Role::ALL {
                 let Some(permission) = row.permission else { continue };
-                let shown = Origin { certificate: Some(certificate(role)), address: [10, 0, 0, 7].into() };
-                let caller = shared.auth.caller(&shown, &HeaderMap::new()).unwrap();
+                let origin = Origin { certificate: Some(certificate(role)), address: [10, 0, 0, 7].into() };
+                let caller = shared.auth.caller(&origin, &HeaderMap::new()).unwrap();
                 let may = shared.auth.may(&caller, permission, None).is_ok();
                 assert_eq!(may, roles::may(role, row.name), "{role} {}", row.name);
             }

@@ -11,7 +11,7 @@ use lineside_gateway_core::{
 };
 use serde_json::value::RawValue;
 
-use super::json::{Extra, RpcContext, broken, by_name};
+use super::json::{Extra, RpcContext, by_name, encoding_fault};
 use crate::jsonrpc::{Call, Outcome};
 
 impl RpcContext<'_> {
@@ -23,10 +23,11 @@ impl RpcContext<'_> {
     ) -> Outcome {
         let params = by_name(call.params)?;
         // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
-        let room = self.shard.shared.bodies.reserve(params.len())?;
+        let reservation = self.shard.shared.bodies.reserve(params.len())?;
         let params = params.to_owned();
-        let (extra, json, room) =
-            worker_pool::run(params.len(), move || (Extra::read(&params), Bytes::from(params), room)).await;
+        let (extra, json, reservation) =
+            worker_pool::run(params.len(), move || (Extra::read(&params), Bytes::from(params), reservation))
+                .await;
         let extra = extra?;
         if extra.stream {
             return Err(invalid(
@@ -36,32 +37,34 @@ impl RpcContext<'_> {
         let inference = self.inference(call, logged, &extra);
         let outcome = match route {
             TaskRoute::Predict => {
-                let (request, room) = PredictRequest::decode(json, room).await?;
+                let (request, reservation) = PredictRequest::decode(json, reservation).await?;
                 self.ignore(&request.ignored);
                 logged.is_for(&request.model);
-                request.run(inference, room).await
+                request.run(inference, reservation).await
             }
             TaskRoute::Embed => {
-                let (request, room) = EmbeddingsRequest::decode(json, room).await?;
+                let (request, reservation) = EmbeddingsRequest::decode(json, reservation).await?;
                 self.ignore(request.ignored());
                 logged.is_for(&request.model);
-                request.run(inference, room).await
+                request.run(inference, reservation).await
             }
             TaskRoute::Rerank => {
-                let (mut request, room) = RerankRequest::decode(json, room, RerankApi::CohereV2).await?;
+                let (mut request, reservation) =
+                    RerankRequest::decode(json, reservation, RerankApi::CohereV2).await?;
                 self.ignore(&request.ignored);
                 let model = request.model.take().map_or_else(|| inference.only_reranker(), Ok)?;
                 logged.is_for(&model);
-                request.run(inference, room, &model, self.id.clone()).await
+                request.run(inference, reservation, &model, self.id.clone()).await
             }
         };
-        let TaskBody { bytes, room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        let TaskBody { bytes, room: reservation, flight } =
+            outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
         let check = move |bytes| {
-            let json = String::from_utf8(bytes).map_err(|error| broken(&error))?;
-            RawValue::from_string(json).map_err(|error| broken(&error))
+            let json = String::from_utf8(bytes).map_err(|error| encoding_fault(&error))?;
+            RawValue::from_string(json).map_err(|error| encoding_fault(&error))
         };
-        let (json, room) = worker_pool::run(bytes.len(), move || (check(bytes), room)).await;
-        self.held_raw(json?, room)
+        let (json, reservation) = worker_pool::run(bytes.len(), move || (check(bytes), reservation)).await;
+        self.hold_raw(json?, reservation)
     }
 }

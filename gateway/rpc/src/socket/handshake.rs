@@ -1,4 +1,4 @@
-//! The request that asks for a WebSocket: is it one? Pure.
+//! Validates the WebSocket opening handshake. Pure.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -9,16 +9,17 @@ use lineside_gateway_core::{
     transport::{base_url::BaseUrl, headers::API_KEY, proxies::FORWARDED_FOR},
 };
 
-/// The one version of the protocol that there is.
+/// The only version of the WebSocket protocol.
 const VERSION: &str = "13";
 
 /// The sub-protocol that clients of JSON-RPC may offer.
 pub(super) const SUBPROTOCOL: &str = "jsonrpc-2.0";
 
-/// RFC 6455, 1.3: what is hashed behind the client's key, so that no other server answers by chance.
+/// The GUID that is appended to the client's key before hashing, so that no other server accepts by chance (RFC 6455,
+/// section 1.3).
 const SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// Bytes of the client's key.
+/// The decoded length of `Sec-WebSocket-Key`.
 const KEY_BYTES: usize = 16;
 
 /// What to do about a request for which [`has_lost_upgrade`] holds.
@@ -30,42 +31,46 @@ pub(super) fn has_lost_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::SEC_WEBSOCKET_KEY) && !headers.contains_key(header::UPGRADE)
 }
 
-/// The headers of the answer to a request that asks for a WebSocket rightly.
+/// Validates a handshake request, and returns the response headers.
 ///
 /// # Errors
-/// It does not; with the headers that say what is served here.
-pub(super) fn accept(head: &Parts) -> Result<Vec<(HeaderName, HeaderValue)>, Declined> {
+/// The handshake is invalid. For a wrong protocol or version, the error's headers advertise the supported one.
+pub(super) fn accept(head: &Parts) -> Result<Vec<(HeaderName, HeaderValue)>, HandshakeError> {
     let headers = &head.headers;
     if has_lost_upgrade(headers) {
-        return Err(Declined::upgrade(LOST_UPGRADE));
+        return Err(HandshakeError::upgrade(LOST_UPGRADE));
     }
     if head.version != Version::HTTP_11 {
         return Err(Rejection::bad_request("a WebSocket begins with a request of HTTP/1.1").into());
     }
-    if !lists(headers, &header::CONNECTION, "upgrade") || !lists(headers, &header::UPGRADE, "websocket") {
+    if !has_token(headers, &header::CONNECTION, "upgrade")
+        || !has_token(headers, &header::UPGRADE, "websocket")
+    {
         let text = "this path is a WebSocket: connect with a WebSocket client, or use POST /rpc";
-        return Err(Declined::upgrade(text));
+        return Err(HandshakeError::upgrade(text));
     }
-    if only(headers, &header::SEC_WEBSOCKET_VERSION) != Some(VERSION) {
-        return Err(Declined::upgrade("the WebSocket's version must be 13"));
+    if single_value(headers, &header::SEC_WEBSOCKET_VERSION) != Some(VERSION) {
+        return Err(HandshakeError::upgrade("the WebSocket's version must be 13"));
     }
-    let key = only(headers, &header::SEC_WEBSOCKET_KEY).filter(|key| is_key(key)).ok_or_else(|| {
-        Rejection::bad_request("Sec-WebSocket-Key must be there once, and be 16 bytes as base64")
-    })?;
-    let mut answer = vec![
+    let key =
+        single_value(headers, &header::SEC_WEBSOCKET_KEY).filter(|key| is_key(key)).ok_or_else(|| {
+            Rejection::bad_request("Sec-WebSocket-Key must be there once, and be 16 bytes as base64")
+        })?;
+    let mut response = vec![
         (header::CONNECTION, HeaderValue::from_static("Upgrade")),
         (header::UPGRADE, HeaderValue::from_static("websocket")),
-        (header::SEC_WEBSOCKET_ACCEPT, proof(key)),
+        (header::SEC_WEBSOCKET_ACCEPT, accept_key(key)),
     ];
-    if lists(headers, &header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
-        answer.push((header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL)));
+    if has_token(headers, &header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL) {
+        response.push((header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL)));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The headers that say who calls: what a key is worth can change while the connection stands, so it is asked for again with
-/// each message. Copied, because the originals would keep the connection's read buffer.
-pub(super) fn shown(headers: &HeaderMap) -> HeaderMap {
+/// Copies the headers that identify the caller. The originals would keep the connection's read buffer alive.
+///
+/// Each message is authenticated again, because a key's validity can change while the connection is open.
+pub(super) fn auth_headers(headers: &HeaderMap) -> HeaderMap {
     let copy = |name: HeaderName| {
         let values = headers.get_all(&name).iter();
         let copies = values.filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
@@ -79,16 +84,16 @@ pub(super) fn shown(headers: &HeaderMap) -> HeaderMap {
         .collect()
 }
 
-/// Why a request becomes no WebSocket.
+/// A rejected handshake.
 #[derive(Debug)]
-pub(super) struct Declined {
+pub(super) struct HandshakeError {
     pub(super) rejection: Box<Rejection>,
-    /// Headers beside those of any refusal.
+    /// Response headers in addition to those of every rejection.
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-impl Declined {
-    /// Says which protocol and version there is.
+impl HandshakeError {
+    /// Creates a 426 rejection that advertises the supported protocol and version.
     fn upgrade(text: &'static str) -> Self {
         let headers = vec![
             (header::UPGRADE, HeaderValue::from_static("websocket")),
@@ -99,14 +104,14 @@ impl Declined {
     }
 }
 
-impl From<Rejection> for Declined {
+impl From<Rejection> for HandshakeError {
     fn from(rejection: Rejection) -> Self {
         Self { rejection: Box::new(rejection), headers: Vec::new() }
     }
 }
 
-/// What proves that the server has understood the key.
-fn proof(key: &str) -> HeaderValue {
+/// Computes `Sec-WebSocket-Accept` for the client's key.
+fn accept_key(key: &str) -> HeaderValue {
     let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key.as_bytes(), SUFFIX].concat());
     HeaderValue::try_from(STANDARD.encode(hash)).expect("base64 is legal")
 }
@@ -115,8 +120,8 @@ fn is_key(key: &str) -> bool {
     STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == KEY_BYTES)
 }
 
-/// The value of a header that is there once.
-fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+/// Returns the value of a header that occurs exactly once.
+fn single_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (Some(value), None) => value.to_str().ok().map(str::trim),
@@ -124,17 +129,17 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     }
 }
 
-/// Whether a header lists this word, in one line or several.
-fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
+/// Returns whether any line of a comma-separated header contains `token`.
+fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     let lines = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    lines.flat_map(|line| line.split(',')).any(|there| there.trim().eq_ignore_ascii_case(word))
+    lines.flat_map(|line| line.split(',')).any(|entry| entry.trim().eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The request of RFC 6455, 1.3, with other headers in the place of its own, or beside them.
+    /// Returns the example request of RFC 6455, section 1.3, with `changes` applied. An empty value removes a header.
     fn head(changes: &[(&'static str, &str)]) -> Parts {
         let mut request = http::Request::builder()
             .uri("/rpc/ws")
@@ -155,17 +160,18 @@ mod tests {
     }
 
     fn status(changes: &[(&'static str, &str)]) -> u16 {
-        accept(&head(changes)).map_or_else(|declined| declined.rejection.status.as_u16(), |_| 101)
+        accept(&head(changes)).map_or_else(|error| error.rejection.status.as_u16(), |_| 101)
     }
 
     #[test]
     fn the_key_of_the_standard_has_the_answer_of_the_standard() {
-        let answer = accept(&head(&[("sec-websocket-protocol", "chat, jsonrpc-2.0")])).expect("a WebSocket");
-        let header = |name| answer.iter().find(|(there, _)| there == name).map(|(_, value)| value.clone());
+        let response =
+            accept(&head(&[("sec-websocket-protocol", "chat, jsonrpc-2.0")])).expect("a WebSocket");
+        let header = |name| response.iter().find(|(entry, _)| entry == name).map(|(_, value)| value.clone());
         assert_eq!(header("sec-websocket-accept").expect("a proof"), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert_eq!(header("sec-websocket-protocol").expect("it was offered"), "jsonrpc-2.0");
         assert_eq!(
-            accept(&head(&[("sec-websocket-protocol", "chat")])).map(|answer| answer.len()).ok(),
+            accept(&head(&[("sec-websocket-protocol", "chat")])).map(|response| response.len()).ok(),
             Some(3)
         );
     }
@@ -180,9 +186,9 @@ mod tests {
             [("sec-websocket-version", "8")],
             [("sec-websocket-version", "")],
         ] {
-            let declined = accept(&head(&wrong)).expect_err("it is none");
-            assert_eq!(declined.rejection.status, StatusCode::UPGRADE_REQUIRED, "{wrong:?}");
-            assert_eq!(declined.headers.len(), 2);
+            let error = accept(&head(&wrong)).expect_err("it is none");
+            assert_eq!(error.rejection.status, StatusCode::UPGRADE_REQUIRED, "{wrong:?}");
+            assert_eq!(error.headers.len(), 2);
         }
         for wrong in ["", "short", "dGhlIHNhbXBsZSBub25jZQ", "dGhlIHNhbXBsZSBub25jZTE="] {
             assert_eq!(status(&[("sec-websocket-key", wrong)]), 400, "{wrong}");

@@ -1,5 +1,4 @@
-//! What a client has sent of a message that is not complete yet: counted against the room of all bodies as it comes, and
-//! when something came last.
+//! Charges the bytes of an incomplete message to the memory budget as they arrive, and tracks the last activity.
 
 use std::{
     io,
@@ -18,65 +17,65 @@ use tokio::{
     time::Instant,
 };
 
-/// Bytes of a control frame beside what it says: its head and its mask.
+/// The overhead of a control frame: its header and mask.
 const CONTROL_HEAD_BYTES: usize = 6;
 
-/// The counts of one connection.
+/// The memory and idle time accounting of one connection.
 #[derive(Clone)]
 pub(super) struct Meter(Arc<Mutex<State>>);
 
 struct State {
-    /// Of everything that came since the last whole message.
-    room: Reservation,
-    heard: Instant,
+    /// Covers all bytes received since the last complete message.
+    reservation: Reservation,
+    last_activity: Instant,
 }
 
 impl Meter {
     /// # Errors
-    /// The gateway has no room at all.
+    /// The memory budget is exhausted.
     pub(super) fn new(bodies: &Arc<MemoryBudget>, now: Instant) -> Result<Self, Fault> {
-        Ok(Self(Arc::new(Mutex::new(State { room: bodies.reserve(0)?, heard: now }))))
+        Ok(Self(Arc::new(Mutex::new(State { reservation: bodies.reserve(0)?, last_activity: now }))))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When something came last, or reading went on.
-    pub(super) fn heard(&self) -> Instant {
-        self.state().heard
+    /// Returns the instant from which the idle timeout counts.
+    pub(super) fn last_activity(&self) -> Instant {
+        self.state().last_activity
     }
 
-    /// Reading goes on: the client could not be heard before.
-    pub(super) fn hears_again(&self, now: Instant) {
-        self.state().heard = now;
+    /// Restarts the idle timeout when reading resumes, since nothing could be received during the pause.
+    pub(super) fn reset_idle(&self, now: Instant) {
+        self.state().last_activity = now;
     }
 
     fn received(&self, bytes: usize, now: Instant) -> Result<(), Fault> {
         let mut state = self.state();
-        state.heard = now;
-        state.room.grow(bytes)
+        state.last_activity = now;
+        state.reservation.grow(bytes)
     }
 
-    /// A ping waits behind a long message, so a client that reads at the minimum rate does not count as silent.
+    /// Extends the idle timeout for written bytes. A ping queues behind a long message, so a client that reads at the
+    /// minimum rate must not count as idle.
     fn sent(&self, bytes: usize, now: Instant) {
         let mut state = self.state();
-        state.heard = now.min(state.heard + time_for(bytes));
+        state.last_activity = now.min(state.last_activity + time_for(bytes));
     }
 
-    /// A message is complete: its room goes on with it. What was read ahead of the next one, less than a buffer, goes
-    /// along.
+    /// Takes the reservation of a complete message. It includes any read-ahead of the next one, less than one buffer.
     pub(super) fn take(&self) -> Reservation {
-        self.state().room.split()
+        self.state().reservation.split()
     }
 
-    /// A ping or pong is complete, and gone.
-    pub(super) fn passed(&self, said: usize) {
-        self.state().room.shrink(said + CONTROL_HEAD_BYTES);
+    /// Releases the bytes of a complete ping or pong.
+    pub(super) fn release_control_frame(&self, payload_bytes: usize) {
+        self.state().reservation.shrink(payload_bytes + CONTROL_HEAD_BYTES);
     }
 }
 
-/// A connection under its meter.
+/// A stream that reports its I/O to a [`Meter`].
 pub(super) struct Metered<S> {
     pub(super) io: S,
     pub(super) meter: Meter,
@@ -91,7 +90,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
         let read = buffer.filled().len() - before;
-        // The one error of this kind here: the driver tells the client.
+        // This is the only source of `OutOfMemory`, which the driver reports to the client.
         let full = |fault: Fault| io::Error::new(io::ErrorKind::OutOfMemory, fault);
         Poll::Ready(self.meter.received(read, Instant::now()).map_err(full))
     }

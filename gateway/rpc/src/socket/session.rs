@@ -1,4 +1,4 @@
-//! What the messages of one WebSocket share: who asks, the places of calls, their ids, the subscriptions.
+//! The state that the messages of one WebSocket share: the client, call permits, running calls and subscriptions.
 
 use std::{
     collections::BTreeMap,
@@ -43,39 +43,39 @@ use crate::{
     services::Shard,
 };
 
-/// Calls of one connection that run at one time; beyond it, nothing more is read. As many as a batch may have, so that
-/// every batch finds its places in the end.
+/// The maximum number of concurrent calls per connection, beyond which reading pauses. It equals the batch size limit,
+/// so that every batch eventually gets its permits.
 const CALLS_MAX: usize = BATCH_ENTRIES_MAX;
 
-/// Subscriptions of one connection. There are two things to subscribe to, so more than a few are a mistake.
+/// The maximum number of subscriptions per connection. There are only three subjects, so more than a few are a mistake.
 const SUBSCRIPTIONS_MAX: usize = 8;
 
 /// Ends a subscription.
 const UNSUBSCRIBE: &str = "$/unsubscribe";
 
-/// Methods of the connection itself begin so.
-const OWN: &str = "$/";
+/// The prefix of methods that control the connection itself.
+const CONTROL_PREFIX: &str = "$/";
 
-/// Who asks, from the request that became the connection.
+/// The client's identity and options, from the handshake request.
 pub(super) struct SocketClient {
     pub(super) shard: Arc<Shard>,
-    /// The `X-Request-Id` of that request.
+    /// The `X-Request-Id` of the handshake.
     pub(super) id: String,
     pub(super) origin: Origin,
-    /// The headers that say who calls, and through which proxy.
-    pub(super) shown: HeaderMap,
-    /// The time for each call, where the request's head names one.
+    /// The headers that identify the caller and its proxy.
+    pub(super) auth_headers: HeaderMap,
+    /// The timeout of each call, if the handshake set one.
     pub(super) timeout: Option<Duration>,
     pub(super) traceparent: Option<String>,
     pub(super) affinity: Option<String>,
 }
 
-/// One connection.
+/// The shared state of one connection.
 pub(super) struct Session {
-    pub(super) asking: SocketClient,
+    pub(super) client: SocketClient,
     pub(super) outbox: Outbox,
-    places: Semaphore,
-    running: Mutex<Running>,
+    permits: Semaphore,
+    running: Mutex<RunningCalls>,
     watches: Mutex<Watches>,
 }
 
@@ -93,74 +93,79 @@ struct Subscription {
 /// The params of `jobs.subscribe`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Behind {
+struct SubscribeParams {
     cursor: String,
 }
 
 impl Session {
-    pub(super) fn new(asking: SocketClient, outbox: Outbox) -> Self {
-        let places = Semaphore::new(CALLS_MAX);
-        Self { asking, outbox, places, running: Mutex::default(), watches: Mutex::default() }
+    pub(super) fn new(client: SocketClient, outbox: Outbox) -> Self {
+        let permits = Semaphore::new(CALLS_MAX);
+        Self { client, outbox, permits, running: Mutex::default(), watches: Mutex::default() }
     }
 
-    /// Answers one message. `begins` ends when its calls have their places and can be cancelled.
+    /// Handles one message. `admitted` fires when its calls have their permits and can be cancelled.
     ///
-    /// Its subscriptions are served here too, after the answer that names them.
-    pub(super) async fn answer(self: Arc<Self>, text: Bytes, room: Reservation, begins: oneshot::Sender<()>) {
-        let SocketClient { shard, timeout, traceparent, affinity, .. } = &self.asking;
+    /// This also serves the message's subscriptions, after the response that contains their ids.
+    pub(super) async fn respond(
+        self: Arc<Self>,
+        text: Bytes,
+        reservation: Reservation,
+        admitted: oneshot::Sender<()>,
+    ) {
+        let SocketClient { shard, timeout, traceparent, affinity, .. } = &self.client;
         let (bytes, body) = (text.len() as u64, Body::read(text).await);
         let document = body.document();
-        let Ok(places) = self.places.acquire_many(places(&document)).await else { return };
-        // The reader goes on when this task first gives way, and then every call is known by its id: a shard has one thread.
-        let _reader_is_there = begins.send(());
+        let Ok(permits) = self.permits.acquire_many(permits_needed(&document)).await else { return };
+        // A shard has one thread, so the reader resumes only when this task yields, with every call's id registered.
+        let _sent = admitted.send(());
         let caller = match self.caller() {
             Ok(caller) => caller,
-            Err(fault) => return self.refuse(document, &fault).await,
+            Err(fault) => return self.reject(document, &fault).await,
         };
         let entries = document.entries().len();
         let caller = if entries > 1 { caller.in_batch(0) } else { caller };
         let mut context = RpcContext::new(shard, &caller, Wire::Socket, Instant::now(), entries);
-        context.headers = Some(&self.asking.shown);
+        context.headers = Some(&self.client.auth_headers);
         (context.timeout, context.traceparent, context.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
-        context.id.clone_from(&self.asking.id);
+        context.id.clone_from(&self.client.id);
         context.items = Some(self.outbox.clone());
         let logged = || LoggedRequest::new(context.id.clone(), endpoints::RPC_SOCKET, context.arrived);
-        let refused = shard.admit(&caller, Cost::of_bytes(bytes), logged).err();
+        let limit_fault = shard.admit(&caller, Cost::of_bytes(bytes), logged).err();
         let watches = Mutex::default();
         let retry_after = || shard.shared.limits.retry_after(&caller);
-        let answered = document
-            .answer_limited(|call| self.call(&context, refused.as_ref(), &watches, call), retry_after)
+        let response = document
+            .answer_limited(|call| self.call(&context, limit_fault.as_ref(), &watches, call), retry_after)
             .await;
-        // The message is no longer held, so the answer may take its room.
-        drop((body, room));
-        if let Some(json) = answered {
-            let out = match context.room(json.len()) {
-                Ok(room) => Out::Text(json, Some(room)),
+        // Release the message's memory first, so that the response can reserve it.
+        drop((body, reservation));
+        if let Some(json) = response {
+            let out = match context.reserve_response(json.len()) {
+                Ok(reservation) => Out::Text(json, Some(reservation)),
                 Err(fault) => Out::Text(jsonrpc::refused(fault), None),
             };
             if self.outbox.send(out).await.is_err() {
                 return;
             }
         }
-        drop((places, context));
+        drop((permits, context));
         let watches: Vec<Watch> = watches.into_inner().unwrap_or_else(PoisonError::into_inner);
         join_all(watches.into_iter().map(|watch| self.watch(watch))).await;
     }
 
-    /// Who calls now.
+    /// Authenticates the client again.
     ///
     /// # Errors
-    /// Its key was revoked, or has ended, since the connection was opened.
+    /// The client's key has been revoked or has expired since the handshake.
     pub(super) fn caller(&self) -> Result<Caller, Fault> {
-        let SocketClient { shard, origin, shown, .. } = &self.asking;
-        let caller = shard.shared.auth.caller(origin, shown);
+        let SocketClient { shard, origin, auth_headers, .. } = &self.client;
+        let caller = shard.shared.auth.caller(origin, auth_headers);
         caller.map_err(|rejection| Fault::new(FaultCode::PermissionDenied, rejection.message()))
     }
 
-    async fn refuse(&self, document: Document<'_>, fault: &Fault) {
+    async fn reject(&self, document: Document<'_>, fault: &Fault) {
         if let Some(json) = document.answer(|_| ready(Err(fault.clone()))).await {
-            // Fails only when the connection is over.
+            // Fails only if the connection has closed.
             drop(self.outbox.send(Out::Text(json, None)).await);
         }
     }
@@ -168,7 +173,7 @@ impl Session {
     async fn call(
         &self,
         context: &RpcContext<'_>,
-        refused: Option<&Fault>,
+        limit_fault: Option<&Fault>,
         watches: &Mutex<Vec<Watch>>,
         call: Call<'_>,
     ) -> Outcome {
@@ -177,13 +182,13 @@ impl Session {
             UNSUBSCRIBE => return self.unsubscribe(call.params),
             _ => {}
         }
-        if let Some(fault) = refused {
+        if let Some(fault) = limit_fault {
             return Err(fault.clone());
         }
-        let begun = call.id.map(|id| Begun::new(&self.running, id));
+        let guard = call.id.map(|id| CallGuard::new(&self.running, id));
         let cancelled = async {
-            match &begun {
-                Some(begun) => begun.order.cancelled().await,
+            match &guard {
+                Some(guard) => guard.token.cancelled().await,
                 None => pending().await,
             }
         };
@@ -210,7 +215,7 @@ impl Session {
         methods::json::result(&Empty {})
     }
 
-    /// Opens a subscription, whose news begin after the answer.
+    /// Opens a subscription, whose updates start after the response.
     fn subscribe(&self, context: &RpcContext<'_>, watches: &Mutex<Vec<Watch>>, call: &Call<'_>) -> Outcome {
         let RpcContext { shard, caller, .. } = context;
         shard.admit(caller, Cost::ONE, || context.logged(call))?;
@@ -218,22 +223,22 @@ impl Session {
         row.authorize(&shard.shared, caller)?;
         let subject = match row.name {
             JOBS_SUBSCRIBE => {
-                let Behind { cursor } = methods::json::params(call.params)?;
+                let SubscribeParams { cursor } = methods::json::params(call.params)?;
                 let service = shard.job_service(caller).under(context.base()?);
                 Subject::Jobs(Box::new(Feed::new(service, &cursor)?))
             }
-            gateway_method::GATEWAY_WATCH => Subject::Page(shard.services.feed.subscribe()),
+            gateway_method::GATEWAY_WATCH => Subject::WebUi(shard.services.feed.subscribe()),
             _ => Subject::Members(shard.cluster.changes().ok_or_else(|| {
                 let text = "this gateway receives no membership updates: call cluster.members";
                 Fault::new(FaultCode::MethodNotFound, text)
             })?),
         };
-        // A notification would never learn the name of its subscription.
+        // A notification has no response to carry the subscription's id.
         if call.id.is_none() {
             return methods::json::result(&Empty {});
         }
-        let (number, ends) = self.watches().open()?;
-        watches.lock().unwrap_or_else(PoisonError::into_inner).push(Watch { number, ends, subject });
+        let (number, cancellation) = self.watches().open()?;
+        watches.lock().unwrap_or_else(PoisonError::into_inner).push(Watch { number, cancellation, subject });
         methods::json::result(&Subscription { subscription: number.to_string() })
     }
 
@@ -253,17 +258,17 @@ impl Session {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends what would go on for ever.
-    pub(super) fn leave(&self) {
+    /// Ends all subscriptions, which would otherwise never drain.
+    pub(super) fn close_subscriptions(&self) {
         self.watches().close_all();
     }
 }
 
-/// The places that a message needs: one for each entry, but for notifications to the connection itself. These bring
-/// nothing back, and a call must be taken back also while no place is free.
-fn places(document: &Document<'_>) -> u32 {
+/// Returns the permits that a message needs: one per entry, except for control notifications. These have no response,
+/// and cancellation must work even when no permit is free.
+fn permits_needed(document: &Document<'_>) -> u32 {
     let needs = |entry: &&Result<Call<'_>, _>| match entry {
-        Ok(call) => call.id.is_some() || !call.method.starts_with(OWN),
+        Ok(call) => call.id.is_some() || !call.method.starts_with(CONTROL_PREFIX),
         Err(_) => true,
     };
     let entries = document.entries();
@@ -271,7 +276,7 @@ fn places(document: &Document<'_>) -> u32 {
     u32::try_from(needed).expect("a batch is shorter")
 }
 
-/// An id without the freedom that JSON leaves in writing text: `"a"` and `"\u0061"` are one.
+/// Normalises an id's JSON escapes, so that `"a"` and `"\u0061"` are equal.
 fn key(id: Id<'_>) -> String {
     match serde_json::from_str::<String>(id.get()) {
         Ok(text) => format!("\"{text}"),
@@ -279,41 +284,41 @@ fn key(id: Id<'_>) -> String {
     }
 }
 
-/// The calls that can be taken back. An id may be in use more than once; then all of them are meant.
+/// The calls that can be cancelled. If several share an id, cancelling it affects all of them.
 #[derive(Debug, Default)]
-struct Running {
-    begun: u64,
+struct RunningCalls {
+    last_number: u64,
     calls: BTreeMap<u64, (String, CancellationToken)>,
 }
 
-impl Running {
-    fn begin(&mut self, id: String) -> (u64, CancellationToken) {
-        self.begun += 1;
-        let order = CancellationToken::new();
-        self.calls.insert(self.begun, (id, order.clone()));
-        (self.begun, order)
+impl RunningCalls {
+    fn register(&mut self, id: String) -> (u64, CancellationToken) {
+        self.last_number += 1;
+        let token = CancellationToken::new();
+        self.calls.insert(self.last_number, (id, token.clone()));
+        (self.last_number, token)
     }
 
     fn cancel(&self, id: &str) {
-        self.calls.values().filter(|(there, _)| there == id).for_each(|(_, order)| order.cancel());
+        self.calls.values().filter(|(other, _)| other == id).for_each(|(_, token)| token.cancel());
     }
 }
 
-/// A call that can be taken back until this is dropped.
-struct Begun<'a> {
-    running: &'a Mutex<Running>,
+/// Keeps a call registered for cancellation until it is dropped.
+struct CallGuard<'a> {
+    running: &'a Mutex<RunningCalls>,
     number: u64,
-    order: CancellationToken,
+    token: CancellationToken,
 }
 
-impl<'a> Begun<'a> {
-    fn new(running: &'a Mutex<Running>, id: Id<'_>) -> Self {
-        let (number, order) = running.lock().unwrap_or_else(PoisonError::into_inner).begin(key(id));
-        Self { running, number, order }
+impl<'a> CallGuard<'a> {
+    fn new(running: &'a Mutex<RunningCalls>, id: Id<'_>) -> Self {
+        let (number, token) = running.lock().unwrap_or_else(PoisonError::into_inner).register(key(id));
+        Self { running, number, token }
     }
 }
 
-impl Drop for Begun<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.running.lock().unwrap_or_else(PoisonError::into_inner).calls.remove(&self.number);
     }
@@ -335,18 +340,18 @@ impl Watches {
             return Err(Fault::new(FaultCode::LimitExceeded, text));
         }
         self.opened += 1;
-        let ends = CancellationToken::new();
-        self.open.insert(self.opened, ends.clone());
-        Ok((self.opened, ends))
+        let cancellation = CancellationToken::new();
+        self.open.insert(self.opened, cancellation.clone());
+        Ok((self.opened, cancellation))
     }
 
-    /// Ends one; says whether there was one.
+    /// Ends a subscription, and returns whether it existed.
     pub(super) fn close(&mut self, number: u64) -> bool {
-        self.open.remove(&number).map(|ends| ends.cancel()).is_some()
+        self.open.remove(&number).map(|cancellation| cancellation.cancel()).is_some()
     }
 
     fn close_all(&mut self) {
-        std::mem::take(&mut self.open).into_values().for_each(|ends| ends.cancel());
+        std::mem::take(&mut self.open).into_values().for_each(|cancellation| cancellation.cancel());
     }
 }
 
@@ -369,24 +374,24 @@ mod tests {
 
     #[test]
     fn every_call_of_an_id_is_taken_back_and_no_other() {
-        let running = Mutex::<Running>::default();
+        let running = Mutex::<RunningCalls>::default();
         let raw = |text| serde_json::from_str::<&RawValue>(text).expect("an id");
-        let [first, second, other] = ["7", "7", "8"].map(|text| Begun::new(&running, raw(text)));
+        let [first, second, other] = ["7", "7", "8"].map(|text| CallGuard::new(&running, raw(text)));
         running.lock().expect("no panic").cancel("7");
-        assert_eq!([&first, &second, &other].map(|it| it.order.is_cancelled()), [true, true, false]);
+        assert_eq!([&first, &second, &other].map(|it| it.token.is_cancelled()), [true, true, false]);
         drop((first, second, other));
         assert!(running.lock().expect("no panic").calls.is_empty());
     }
 
     #[test]
     fn a_message_needs_a_place_for_each_entry_that_works_or_is_answered() {
-        let needs = |text: &str| places(&Document::read(text.as_bytes()));
+        let needs = |text: &str| permits_needed(&Document::read(text.as_bytes()));
         let call = r#"{"jsonrpc":"2.0","method":"infer","id":1}"#;
         let notification = r#"{"jsonrpc":"2.0","method":"infer"}"#;
         let cancel = r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":1}}"#;
-        let asked_cancel = r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":1},"id":2}"#;
+        let cancel_with_id = r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":1},"id":2}"#;
         assert_eq!(
-            [call, notification, cancel, asked_cancel, "no JSON", "[]", "[1,2]"].map(needs),
+            [call, notification, cancel, cancel_with_id, "no JSON", "[]", "[1,2]"].map(needs),
             [1, 1, 0, 1, 1, 1, 2]
         );
         assert_eq!(needs(&format!("[{call},{cancel},{notification},1]")), 3);
@@ -400,9 +405,9 @@ mod tests {
         let numbers: Vec<_> = (0..SUBSCRIPTIONS_MAX).map(|_| watches.open().expect("room").0).collect();
         assert_eq!(watches.open().map_err(|fault| fault.code).err(), Some(FaultCode::LimitExceeded));
         assert!(watches.close(numbers[0]) && !watches.close(numbers[0]));
-        let (number, ends) = watches.open().expect("room again");
-        assert!(!numbers.contains(&number) && !ends.is_cancelled());
+        let (number, cancellation) = watches.open().expect("room again");
+        assert!(!numbers.contains(&number) && !cancellation.is_cancelled());
         watches.close_all();
-        assert!(ends.is_cancelled());
+        assert!(cancellation.is_cancelled());
     }
 }

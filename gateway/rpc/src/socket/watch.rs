@@ -1,5 +1,7 @@
-//! Subscriptions, as notifications: `cluster.watch` has the members at once and at each change, `gateway.watch` what the
-//! page shows, `jobs.subscribe` each job of the caller that changes.
+//! Subscriptions, delivered as notifications.
+//!
+//! `cluster.watch` sends the member list at once and on each change, `gateway.watch` the web UI's feed, and
+//! `jobs.subscribe` each change to the caller's jobs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,42 +14,41 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Out, session::Session};
 use crate::{
-    feed::{SentParts, Snapshot},
+    feed::{SentSections, Snapshot},
     jsonrpc::{self, ErrorObject},
     methods::table::{self, JOBS_SUBSCRIBE, Wire},
 };
 
-/// Shortest time between two lists: a restarting cluster changes many times a second, and nobody reads so fast.
-const LIST_EVERY: Duration = Duration::from_millis(100);
+/// The minimum interval between member lists. A restarting cluster changes faster than a user can read.
+const LIST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The notification with which news come.
+/// The notification that carries a subscription's updates.
 const SUBSCRIPTION: &str = "$/subscription";
 
-/// One subscription, whose news have not begun.
+/// A subscription that has not started sending yet.
 pub(super) struct Watch {
     pub(super) number: u64,
-    /// The order to end.
-    pub(super) ends: CancellationToken,
+    pub(super) cancellation: CancellationToken,
     pub(super) subject: Subject,
 }
 
-/// What a subscription is about, and where its news come from.
+/// The subject of a subscription, with the source of its updates.
 pub(super) enum Subject {
-    /// The members, at once and whenever this rings.
+    /// The member list, sent at once and on each change.
     Members(watch::Receiver<()>),
-    Page(watch::Receiver<Option<Arc<Snapshot>>>),
+    WebUi(watch::Receiver<Option<Arc<Snapshot>>>),
     /// The caller's jobs, each when it changes.
     Jobs(Box<Feed>),
 }
 
 #[derive(Serialize)]
-struct News<T> {
+struct Notification<T> {
     subscription: String,
-    /// From 0, without gaps: states that nobody had time to read are not numbered.
+    /// Counts from 0 without gaps. States that are skipped for a slow client get no number.
     seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<T>,
-    /// Where another subscription goes on behind this.
+    /// The cursor with which a new subscription resumes after this update.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,77 +56,77 @@ struct News<T> {
 }
 
 impl Session {
-    /// Tells the news until the client or the gateway ends it.
+    /// Sends updates until the client or the gateway ends the subscription.
     pub(super) async fn watch(&self, watch: Watch) {
-        let Watch { number, ends, subject } = watch;
-        let told = async {
+        let Watch { number, cancellation, subject } = watch;
+        let sending = async {
             match subject {
-                Subject::Members(changes) => self.tell_members(number, changes).await,
-                Subject::Page(snapshots) => self.tell_page(number, snapshots).await,
-                Subject::Jobs(feed) => self.tell_jobs(number, feed).await,
+                Subject::Members(changes) => self.send_members(number, changes).await,
+                Subject::WebUi(snapshots) => self.send_feed(number, snapshots).await,
+                Subject::Jobs(feed) => self.send_jobs(number, feed).await,
             }
         };
         tokio::select! {
             biased;
-            () = ends.cancelled() => {}
-            () = told => {}
+            () = cancellation.cancelled() => {}
+            () = sending => {}
         }
         self.watches().close(number);
     }
 
-    async fn tell_members(&self, number: u64, mut changes: watch::Receiver<()>) {
+    async fn send_members(&self, number: u64, mut changes: watch::Receiver<()>) {
         let mut seq = 0;
         loop {
-            // The list is made when there is a place for it: a slow client gets what is so now, not what was so.
-            let Ok(place) = self.outbox.reserve().await else { return };
+            // Wait for queue capacity before building the list, so that a slow client gets the current state.
+            let Ok(permit) = self.outbox.reserve().await else { return };
             changes.mark_unchanged();
-            let shard = &self.asking.shard;
+            let shard = &self.client.shard;
             let allowed = self.watcher(method::CLUSTER_WATCH).map(|caller| {
                 let mut members = shard.cluster.members();
                 caller.redact_members(&mut members);
                 members
             });
-            match self.news(number, seq, allowed) {
-                Ok((out, goes_on)) => {
-                    place.send(out);
+            match self.encode_update(number, seq, allowed) {
+                Ok((out, continues)) => {
+                    permit.send(out);
                     seq += 1;
-                    if !goes_on {
+                    if !continues {
                         return;
                     }
                 }
-                // No room for it now: the next one is as good.
+                // The memory budget is exhausted. The next list supersedes this one.
                 Err(_) => changes.mark_changed(),
             }
-            sleep(LIST_EVERY).await;
+            sleep(LIST_INTERVAL).await;
             if changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn tell_page(&self, number: u64, mut snapshots: watch::Receiver<Option<Arc<Snapshot>>>) {
-        let mut told = SentParts::default();
+    async fn send_feed(&self, number: u64, mut snapshots: watch::Receiver<Option<Arc<Snapshot>>>) {
+        let mut sent = SentSections::default();
         let mut seq = 0;
         loop {
-            let Ok(place) = self.outbox.reserve().await else { return };
+            let Ok(permit) = self.outbox.reserve().await else { return };
             let snapshot = snapshots.borrow_and_update().clone();
             if let Some(snapshot) = snapshot {
-                let shared = &self.asking.shard.shared;
+                let shared = &self.client.shard.shared;
                 let caller = self.watcher(gateway_method::GATEWAY_WATCH);
-                let news = caller.map(|caller| snapshot.news(shared, &caller, &mut told));
-                match self.news(number, seq, news) {
-                    Ok((out, goes_on)) => {
-                        place.send(out);
+                let update = caller.map(|caller| snapshot.update(shared, &caller, &mut sent));
+                match self.encode_update(number, seq, update) {
+                    Ok((out, continues)) => {
+                        permit.send(out);
                         seq += 1;
-                        if !goes_on {
+                        if !continues {
                             return;
                         }
                     }
-                    // No room for it now: the next one has all of it again.
-                    Err(_) => told = SentParts::default(),
+                    // The memory budget is exhausted. Resend all sections with the next update.
+                    Err(_) => sent = SentSections::default(),
                 }
             } else {
-                drop(place);
+                drop(permit);
             }
             if snapshots.changed().await.is_err() {
                 return;
@@ -133,7 +134,7 @@ impl Session {
         }
     }
 
-    async fn tell_jobs(&self, number: u64, mut feed: Box<Feed>) {
+    async fn send_jobs(&self, number: u64, mut feed: Box<Feed>) {
         let mut seq = 0;
         loop {
             let changed = feed.next().await;
@@ -142,46 +143,46 @@ impl Session {
                 (Ok(_), None) => continue,
                 (Err(fault), _) => (None, None, Some(ErrorObject::from(fault))),
             };
-            let goes_on = error.is_none();
-            let news = News { subscription: number.to_string(), seq, result, cursor, error };
-            let json = jsonrpc::notification(SUBSCRIPTION, &news);
-            let bodies = &self.asking.shard.shared.bodies;
-            let room = loop {
+            let continues = error.is_none();
+            let update = Notification { subscription: number.to_string(), seq, result, cursor, error };
+            let json = jsonrpc::notification(SUBSCRIPTION, &update);
+            let bodies = &self.client.shard.shared.bodies;
+            let reservation = loop {
                 match bodies.reserve(json.len()) {
-                    Ok(room) => break room,
-                    // Unlike a list of members, no job may be left out.
-                    Err(_) => sleep(LIST_EVERY).await,
+                    Ok(reservation) => break reservation,
+                    // Unlike a member list, a job change must not be skipped.
+                    Err(_) => sleep(LIST_INTERVAL).await,
                 }
             };
-            if self.outbox.send(Out::Text(json, Some(room))).await.is_err() || !goes_on {
+            if self.outbox.send(Out::Text(json, Some(reservation))).await.is_err() || !continues {
                 return;
             }
             seq += 1;
         }
     }
 
-    /// Who watches, if it still may: its key can have ended since the last news.
+    /// Authenticates and authorises the subscriber again, since its key may have become invalid.
     fn watcher(&self, method: &str) -> Result<Caller, Fault> {
         let caller = self.caller()?;
-        table::lookup(method, Wire::Socket)?.authorize(&self.asking.shard.shared, &caller)?;
+        table::lookup(method, Wire::Socket)?.authorize(&self.client.shard.shared, &caller)?;
         Ok(caller)
     }
 
-    /// The notification with these news, and whether there can be more after it.
-    fn news<T: Serialize>(
+    /// Encodes an update as a notification, and returns whether the subscription continues.
+    fn encode_update<T: Serialize>(
         &self,
         number: u64,
         seq: u64,
-        news: Result<T, Fault>,
+        update: Result<T, Fault>,
     ) -> Result<(Out, bool), Fault> {
-        let goes_on = news.is_ok();
-        let (result, error) = match news {
-            Ok(news) => (Some(news), None),
+        let continues = update.is_ok();
+        let (result, error) = match update {
+            Ok(update) => (Some(update), None),
             Err(fault) => (None, Some(ErrorObject::from(fault))),
         };
-        let news = News { subscription: number.to_string(), seq, result, cursor: None, error };
-        let json = jsonrpc::notification(SUBSCRIPTION, &news);
-        let room = self.asking.shard.shared.bodies.reserve(json.len())?;
-        Ok((Out::Text(json, Some(room)), goes_on))
+        let update = Notification { subscription: number.to_string(), seq, result, cursor: None, error };
+        let json = jsonrpc::notification(SUBSCRIPTION, &update);
+        let reservation = self.client.shard.shared.bodies.reserve(json.len())?;
+        Ok((Out::Text(json, Some(reservation)), continues))
     }
 }

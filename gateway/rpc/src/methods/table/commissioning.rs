@@ -25,8 +25,10 @@ pub enum CommissioningMethod {
 }
 
 impl CommissioningMethod {
+    /// Decodes the params of this method.
+    ///
     /// # Errors
-    /// The params are not those of the method.
+    /// The params are invalid.
     pub fn read(self, params: &impl Params) -> Result<Call, Fault> {
         match self {
             Self::GetSettings => params.read().map(Call::GetSettings),

@@ -7,7 +7,7 @@ use lineside_wire::{Fault, gateway_method};
 use super::{JSON, Method, MethodSpec, Param, needed, optional, row};
 use crate::methods::Params;
 
-/// One of them.
+/// A method for inspection records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordMethod {
     Search,
@@ -17,8 +17,10 @@ pub enum RecordMethod {
 }
 
 impl RecordMethod {
+    /// Decodes the params of this method.
+    ///
     /// # Errors
-    /// The params are not those of the method.
+    /// The params are invalid.
     pub fn read(self, params: &impl Params) -> Result<Call, Fault> {
         match self {
             Self::Search => params.read().map(Call::Search),

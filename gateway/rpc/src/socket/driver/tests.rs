@@ -1,4 +1,4 @@
-//! The times of a connection, in memory and under a paused clock.
+//! Tests of a connection's timeouts, in memory and with a paused clock.
 
 use futures_util::future::BoxFuture;
 use lineside_balancer::{CallError, InferCall, InferReply};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::services::{Services, Shard};
 
-/// A cluster without anything.
+/// A cluster without members or models.
 struct Empty;
 
 impl InferenceBackend for Empty {
@@ -62,33 +62,33 @@ impl Administration for Empty {}
 
 impl JobBackend for Empty {}
 
-/// A connection and the client's end of it.
-async fn opened(serving: &mut JoinSet<()>) -> WebSocketStream<DuplexStream> {
-    let (own, theirs) = tokio::io::duplex(1 << 10);
+/// Spawns a connection, and returns its client end.
+async fn connect(serving: &mut JoinSet<()>) -> WebSocketStream<DuplexStream> {
+    let (server_io, client_io) = tokio::io::duplex(1 << 10);
     let services = Services::new(Shared::new(GatewayConfig::default()));
     let origin = Origin { address: [127, 0, 0, 1].into(), certificate: None };
-    let asking = SocketClient {
+    let socket_client = SocketClient {
         shard: Shard::new(Arc::new(Empty), services, CancellationToken::new()),
         id: String::new(),
         origin,
-        shown: http::HeaderMap::new(),
+        auth_headers: http::HeaderMap::new(),
         timeout: None,
         traceparent: None,
         affinity: None,
     };
-    serving.spawn(serve(asking, own));
-    WebSocketStream::from_raw_socket(theirs, Role::Client, None).await
+    serving.spawn(serve(socket_client, server_io));
+    WebSocketStream::from_raw_socket(client_io, Role::Client, None).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_answers_pings_is_kept_however_little_it_says() {
     let mut serving = JoinSet::new();
-    let mut client = opened(&mut serving).await;
-    let begun = Instant::now();
+    let mut client = connect(&mut serving).await;
+    let start = Instant::now();
     for number in 1..=50 {
-        // Reading answers by itself.
+        // Reading sends the pong automatically.
         assert!(matches!(client.next().await, Some(Ok(Message::Ping(_)))));
-        assert_eq!(begun.elapsed().as_secs(), number * PING_EVERY.as_secs());
+        assert_eq!(start.elapsed().as_secs(), number * PING_INTERVAL.as_secs());
     }
     client.send(Message::text("[]")).await.expect("it is still open");
     assert!(matches!(client.next().await, Some(Ok(Message::Text(_)))));
@@ -100,9 +100,9 @@ async fn a_client_that_answers_pings_is_kept_however_little_it_says() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_answers_no_ping_is_gone() {
     let mut serving = JoinSet::new();
-    let client = opened(&mut serving).await;
-    let begun = Instant::now();
+    let client = connect(&mut serving).await;
+    let start = Instant::now();
     serving.join_next().await.expect("a connection").expect("no panic");
-    assert_eq!(begun.elapsed().as_secs(), (SILENCE_MAX + GOODBYE_MAX).as_secs());
+    assert_eq!(start.elapsed().as_secs(), (IDLE_TIMEOUT + CLOSE_TIMEOUT).as_secs());
     drop(client);
 }
