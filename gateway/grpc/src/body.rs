@@ -1,4 +1,5 @@
-//! Both directions of a call's body: what comes in is watched and has its room, what goes out is counted.
+//! Body wrappers for a call. The request body enforces limits and reserves memory, and the response body records
+//! metrics.
 
 use std::{
     pin::Pin,
@@ -23,34 +24,34 @@ use tokio::time::{Instant, Sleep};
 
 use crate::status;
 
-/// Bytes before each message: a flag, and a length of 32 bits, the highest byte first.
+/// The length of a message's prefix: a compression flag and a big-endian 32-bit length.
 const PREFIX_BYTES: usize = 5;
 
-/// The room of one call.
-pub(super) struct Held {
-    room: Arc<MemoryBudget>,
+/// The memory reservation and upload progress of one call.
+pub(super) struct CallMemory {
+    budget: Arc<MemoryBudget>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     reserved: Option<Reservation>,
-    /// Bytes that came since the last [`Held::take`].
+    /// The bytes received since the last [`CallMemory::take`].
     received: u64,
     /// Set for a call with one inference. The messages of a stream have no deadline until they are complete.
     upload: Option<Upload>,
 }
 
-impl Held {
-    pub(super) fn new(room: &Arc<MemoryBudget>) -> Arc<Self> {
-        Arc::new(Self { room: Arc::clone(room), state: Mutex::default() })
+impl CallMemory {
+    pub(super) fn new(budget: &Arc<MemoryBudget>) -> Arc<Self> {
+        Arc::new(Self { budget: Arc::clone(budget), state: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn follow(&self, upload: Upload) {
+    pub(super) fn track_upload(&self, upload: Upload) {
         self.state().upload = Some(upload);
     }
 
@@ -58,7 +59,7 @@ impl Held {
         self.state().upload.as_ref().map(Upload::times).unwrap_or_default()
     }
 
-    /// Takes room for bytes that have come.
+    /// Reserves memory for received bytes.
     fn received(&self, bytes: usize) -> Result<(), Fault> {
         let mut state = self.state();
         state.received += bytes as u64;
@@ -68,23 +69,23 @@ impl Held {
         match &mut state.reserved {
             Some(reserved) => reserved.grow(bytes),
             none => {
-                *none = Some(self.room.reserve(bytes)?);
+                *none = Some(self.budget.reserve(bytes)?);
                 Ok(())
             }
         }
     }
 
-    /// Hands over the room of what has come so far, and how many bytes that is.
+    /// Takes the reservation for the bytes received so far, and their count.
     ///
     /// # Errors
-    /// Never in practice: nothing more is reserved.
+    /// Never in practice, since no further bytes are reserved.
     pub(super) fn take(&self) -> Result<(Reservation, u64), Fault> {
         let mut state = self.state();
-        let reserved = state.reserved.take().map_or_else(|| self.room.reserve(0), Ok)?;
+        let reserved = state.reserved.take().map_or_else(|| self.budget.reserve(0), Ok)?;
         Ok((reserved, std::mem::take(&mut state.received)))
     }
 
-    /// Keeps room until the call is over.
+    /// Holds a reservation until the call ends.
     pub(super) fn keep(&self, more: Reservation) {
         let mut state = self.state();
         match &mut state.reserved {
@@ -94,22 +95,21 @@ impl Held {
     }
 }
 
-/// What one call's body may be.
+/// The limits on a call's request body.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    /// Longest message, as it is sent.
+    /// The maximum size of a message on the wire.
     pub(super) message_bytes_max: usize,
-    /// Most messages.
     pub(super) messages_max: u64,
-    /// Longest pause within a message, or before the only one.
+    /// The idle timeout within a message.
     pub(super) pause_max: Duration,
-    /// Longest pause between messages.
+    /// The idle timeout before and between messages.
     pub(super) between_max: Duration,
-    /// When all of it must be there.
+    /// The deadline for the whole body.
     pub(super) deadline: Option<Instant>,
 }
 
-/// Where a body stands: within a prefix, or within a message.
+/// Tracks the position within a body's length-prefixed messages.
 #[derive(Debug, Default)]
 struct Framing {
     prefix: [u8; PREFIX_BYTES],
@@ -123,7 +123,7 @@ impl Framing {
         self.prefix_bytes == 0 && self.left == 0
     }
 
-    /// Follows the next bytes.
+    /// Advances over `bytes`, checking each message against the limits.
     fn feed(&mut self, mut bytes: &[u8], bounds: &Bounds) -> Result<(), Fault> {
         while let [first, rest @ ..] = bytes {
             if self.left > 0 {
@@ -162,45 +162,45 @@ impl Framing {
     }
 }
 
-/// A request's body under watch.
+/// A request body that enforces [`Bounds`] and reserves memory as data arrives.
 pub(super) struct WatchedBody<B> {
     inner: B,
-    held: Arc<Held>,
+    call_memory: Arc<CallMemory>,
     bounds: Bounds,
     framing: Framing,
-    /// Since when nothing has come, while somebody waits for it.
-    quiet_since: Option<Instant>,
-    alarm: Option<Pin<Box<Sleep>>>,
+    /// When the current wait for data began.
+    idle_since: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> WatchedBody<B> {
-    pub(super) fn new(inner: B, held: Arc<Held>, bounds: Bounds) -> Self {
-        Self { inner, held, bounds, framing: Framing::default(), quiet_since: None, alarm: None }
+    pub(super) fn new(inner: B, call_memory: Arc<CallMemory>, bounds: Bounds) -> Self {
+        Self { inner, call_memory, bounds, framing: Framing::default(), idle_since: None, timer: None }
     }
 
-    fn came(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        self.quiet_since = None;
-        self.held.received(bytes.len())?;
+    fn on_data(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+        self.idle_since = None;
+        self.call_memory.received(bytes.len())?;
         self.framing.feed(bytes, &self.bounds)
     }
 
-    /// Nothing came: is that still allowed?
+    /// Arms the timer while no data is available, and fails if a timeout has expired.
     fn wait(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         let bounds = self.bounds;
-        let since = *self.quiet_since.get_or_insert_with(Instant::now);
+        let since = *self.idle_since.get_or_insert_with(Instant::now);
         let pause = if self.framing.is_between() { bounds.between_max } else { bounds.pause_max };
-        let quiet_until = since + pause;
+        let idle_until = since + pause;
         let until = bounds
             .deadline
-            .map_or(quiet_until, |deadline| (deadline + self.held.upload().extension).min(quiet_until));
-        let alarm = self.alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
-        if alarm.deadline() != until {
-            alarm.as_mut().reset(until);
+            .map_or(idle_until, |deadline| (deadline + self.call_memory.upload().extension).min(idle_until));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
+        if timer.deadline() != until {
+            timer.as_mut().reset(until);
         }
-        if alarm.as_mut().poll(cx).is_pending() {
+        if timer.as_mut().poll(cx).is_pending() {
             return Ok(());
         }
-        let text = if until == quiet_until {
+        let text = if until == idle_until {
             format!("the request stalled for {pause:?}")
         } else {
             "the request timed out before it was fully received; the timeout is set by grpc-timeout, or else \
@@ -211,7 +211,7 @@ impl<B> WatchedBody<B> {
     }
 }
 
-fn ended(fault: Fault) -> Option<Result<Frame<Bytes>, BodyError>> {
+fn error_frame(fault: Fault) -> Option<Result<Frame<Bytes>, BodyError>> {
     Some(Err(Box::new(status::of_fault(fault))))
 }
 
@@ -230,14 +230,14 @@ where
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_frame(cx) {
             Poll::Ready(Some(Ok(frame))) => {
-                let came = frame.data_ref().map_or(Ok(()), |data| this.came(data));
-                Poll::Ready(came.map_or_else(ended, |()| Some(Ok(frame))))
+                let checked = frame.data_ref().map_or(Ok(()), |data| this.on_data(data));
+                Poll::Ready(checked.map_or_else(error_frame, |()| Some(Ok(frame))))
             }
             Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(error.into()))),
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => match this.wait(cx) {
                 Ok(()) => Poll::Pending,
-                Err(fault) => Poll::Ready(ended(fault)),
+                Err(fault) => Poll::Ready(error_frame(fault)),
             },
         }
     }
@@ -251,41 +251,45 @@ where
     }
 }
 
-/// Counts one call, once: when its end is known, or when it is dropped before.
-pub(super) struct Record {
+/// Counts a call in the metrics exactly once: when its status is known, or as a disconnect if it is dropped first.
+pub(super) struct CallRecord {
     shared: Arc<Shared>,
     arrived: Instant,
-    is_told: bool,
+    is_counted: bool,
 }
 
-impl Record {
+impl CallRecord {
     pub(super) fn new(shared: &Arc<Shared>, arrived: Instant) -> Self {
-        Self { shared: Arc::clone(shared), arrived, is_told: false }
+        Self { shared: Arc::clone(shared), arrived, is_counted: false }
     }
 
-    pub(super) fn tell(&mut self, status: u16) {
-        if !std::mem::replace(&mut self.is_told, true) {
+    pub(super) fn count(&mut self, status: u16) {
+        if !std::mem::replace(&mut self.is_counted, true) {
             self.shared.metrics.count_http(endpoints::GRPC, status, self.arrived.elapsed());
         }
     }
 }
 
-impl Drop for Record {
+impl Drop for CallRecord {
     fn drop(&mut self) {
-        self.tell(CLIENT_GONE);
+        self.count(CLIENT_GONE);
     }
 }
 
-/// An answer's body: its trailers say how the call is counted, and its end gives the call's room back.
+/// A response body that counts the call by its trailers, and releases the call's memory when dropped.
 pub(super) struct CountedBody {
     inner: tonic::body::Body,
-    record: Record,
-    _held: Option<Arc<Held>>,
+    record: CallRecord,
+    _call_memory: Option<Arc<CallMemory>>,
 }
 
 impl CountedBody {
-    pub(super) fn new(inner: tonic::body::Body, record: Record, held: Option<Arc<Held>>) -> Self {
-        Self { inner, record, _held: held }
+    pub(super) fn new(
+        inner: tonic::body::Body,
+        record: CallRecord,
+        call_memory: Option<Arc<CallMemory>>,
+    ) -> Self {
+        Self { inner, record, _call_memory: call_memory }
     }
 }
 
@@ -301,9 +305,12 @@ impl Body for CountedBody {
         let frame = std::task::ready!(Pin::new(&mut this.inner).poll_frame(cx));
         match &frame {
             Some(Ok(frame)) => {
-                frame.trailers_ref().iter().for_each(|trailers| this.record.tell(status::counted(trailers)));
+                frame
+                    .trailers_ref()
+                    .iter()
+                    .for_each(|trailers| this.record.count(status::http_status(trailers)));
             }
-            Some(Err(_)) => this.record.tell(500),
+            Some(Err(_)) => this.record.count(500),
             None => {}
         }
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
@@ -355,23 +362,23 @@ mod tests {
 
     #[test]
     fn room_goes_with_the_message_that_was_taken() {
-        let room = MemoryBudget::new(10);
-        let held = Held::new(&room);
-        held.received(6).expect("room");
-        assert!(held.received(5).is_err());
-        let (first, bytes) = held.take().expect("room");
+        let budget = MemoryBudget::new(10);
+        let call_memory = CallMemory::new(&budget);
+        call_memory.received(6).expect("room");
+        assert!(call_memory.received(5).is_err());
+        let (first, bytes) = call_memory.take().expect("room");
         assert_eq!(bytes, 11);
-        assert!(held.received(4).is_ok());
+        assert!(call_memory.received(4).is_ok());
         drop(first);
-        assert!(held.received(6).is_ok());
-        let (second, _) = held.take().expect("room");
-        held.keep(second);
-        assert!(room.reserve(1).is_err());
-        drop(held);
-        assert!(room.reserve(10).is_ok());
+        assert!(call_memory.received(6).is_ok());
+        let (second, _) = call_memory.take().expect("room");
+        call_memory.keep(second);
+        assert!(budget.reserve(1).is_err());
+        drop(call_memory);
+        assert!(budget.reserve(10).is_ok());
     }
 
-    /// A body of which nothing ever comes, or no more than its beginning.
+    /// A body that yields at most one chunk and then stalls.
     struct Stuck(Option<Bytes>);
 
     impl Body for Stuck {
@@ -392,8 +399,9 @@ mod tests {
 
         let within = Bytes::from_static(&[0, 0, 0, 0, 3, 7]);
         let between = Bytes::from_static(&[0, 0, 0, 0, 1, 7]);
-        for (came, after) in [(within, BOUNDS.pause_max), (between, BOUNDS.between_max)] {
-            let mut body = WatchedBody::new(Stuck(Some(came)), Held::new(&MemoryBudget::new(100)), BOUNDS);
+        for (chunk, after) in [(within, BOUNDS.pause_max), (between, BOUNDS.between_max)] {
+            let mut body =
+                WatchedBody::new(Stuck(Some(chunk)), CallMemory::new(&MemoryBudget::new(100)), BOUNDS);
             assert!(body.frame().await.expect("bytes").is_ok());
             let since = Instant::now();
             let error = body.frame().await.expect("an end").expect_err("a fault");

@@ -1,4 +1,4 @@
-//! What is known of one call while it is worked on.
+//! The state of one call, from admission to response.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -26,68 +26,68 @@ use tokio::time::Instant;
 use tonic::{Response, Status, codec::CompressionEncoding};
 
 use crate::{
-    body::Held,
+    body::CallMemory,
     generated::inference::{ModelInferRequest, ModelInferResponse},
     generation::StreamedText,
     request, status,
 };
 
-/// A call that was let in.
+/// An admitted call.
 pub(super) struct CallState {
     pub(super) gateway: Arc<Gateway>,
     origin: Origin,
-    /// Nobody in particular, where anybody may ask.
+    /// `None` for methods that need no authentication.
     pub(crate) caller: Option<Caller>,
     pub(super) arrived: Instant,
     /// The call's `X-Request-Id`.
     id: String,
-    /// The time that the client names.
+    /// The timeout that the client requested.
     pub(super) timeout: Option<Duration>,
     traceparent: Option<String>,
     affinity: Option<String>,
     part: Option<String>,
-    /// What it may take of shared memory.
+    /// The call's access to shared memory.
     pub(super) memory: Access,
-    /// How its messages are packed.
-    pub(super) packed: Option<CompressionEncoding>,
-    pub(super) held: Arc<Held>,
-    /// Of its first inference.
+    /// The compression of the request messages.
+    pub(super) compression: Option<CompressionEncoding>,
+    pub(super) call_memory: Arc<CallMemory>,
+    /// The flight of the call's first inference.
     flight: OnceLock<Flight>,
 }
 
-/// An inference that was answered.
+/// The result of a successful inference.
 pub(super) struct TensorResponse {
     pub(super) response: ModelInferResponse,
-    /// Of its tensors.
-    pub(super) room: Reservation,
+    /// The memory reserved for the output tensors.
+    pub(super) reservation: Reservation,
     flight: Flight,
 }
 
-/// One message of a call, with what it holds.
+/// A request message with its memory reservation.
 pub(super) struct Message {
     pub(super) request: ModelInferRequest,
-    pub(super) room: Reservation,
+    pub(super) reservation: Reservation,
     pub(super) bytes: u64,
     pub(super) arrived: Instant,
 }
 
 impl CallState {
-    /// Lets a call in, and charges it unless it is a probe. What is `free` is for everybody.
+    /// Authenticates a call, and charges it to the rate limit unless it is a probe. An exempt call skips both.
     ///
     /// # Errors
-    /// 401, over quota, or a time that is none.
+    /// Authentication fails, a rate limit is exceeded, or a header such as the timeout is invalid.
     pub(super) fn admit(
         gateway: &Arc<Gateway>,
         origin: &Origin,
         headers: &HeaderMap,
-        free: bool,
+        is_exempt: bool,
         is_probe: bool,
         arrived: Instant,
     ) -> Result<Self, Status> {
         let shared = &gateway.shared;
         let id = headers::request_id(headers).to_str().unwrap_or_default().to_owned();
         let logged = || LoggedRequest::new(id.clone(), endpoints::GRPC, arrived);
-        let caller = if free {
+        let caller = if is_exempt {
             None
         } else {
             let caller = shared.auth.caller(origin, headers).map_err(|rejection| {
@@ -99,9 +99,9 @@ impl CallState {
             }
             Some(caller)
         };
-        let named = headers::timeout(headers, shared.config().deadline_max)
+        let requested = headers::timeout(headers, shared.config().deadline_max)
             .map_err(|rejection| status::of_rejection(&rejection))?;
-        let timeout = shorter(named, grpc_timeout(headers).map_err(status::of_fault)?);
+        let timeout = shorter(requested, grpc_timeout(headers).map_err(status::of_fault)?);
         Ok(Self {
             gateway: Arc::clone(gateway),
             origin: origin.clone(),
@@ -113,8 +113,8 @@ impl CallState {
             part: headers::part(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             affinity: headers::affinity(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             memory: shared.shared_memory(origin.address, headers),
-            packed: packed(headers),
-            held: Held::new(&shared.bodies),
+            compression: compression(headers),
+            call_memory: CallMemory::new(&shared.bodies),
             flight: OnceLock::new(),
         })
     }
@@ -127,27 +127,26 @@ impl CallState {
         &self.gateway.shared
     }
 
-    /// Under which name its places are counted: what is free needs none.
+    /// Returns the key under which the call's permits are counted. Exempt calls take none.
     pub(super) fn client(&self) -> ClientKey {
         self.caller.as_ref().map_or(ClientKey::Address(0), |caller| caller.charged)
     }
 
-    /// When the call must be answered.
     pub(super) fn deadline(&self) -> Instant {
         self.shared().deadline(self.arrived, self.timeout)
     }
 
-    /// When a change of what nodes serve must be.
+    /// Returns the deadline for loading or unloading a model.
     pub(super) fn change_deadline(&self) -> Instant {
         self.shared().change_deadline(self.arrived, self.timeout)
     }
 
-    /// When a stream ends, where its client says so.
-    pub(super) fn end(&self) -> Option<Instant> {
+    /// Returns the deadline of a stream, if its client set a timeout.
+    pub(super) fn stream_deadline(&self) -> Option<Instant> {
         self.timeout.and_then(|timeout| self.arrived.checked_add(timeout))
     }
 
-    /// Whether the caller may do this, with this model.
+    /// Checks that the caller has `permission` for `model`.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
@@ -156,19 +155,18 @@ impl CallState {
         self.shared().auth.may(caller, permission, model).map_err(status::of_fault)
     }
 
-    pub(super) fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
+    pub(super) fn record_flight(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight.clone());
-        // Of a stream's inferences the first one counts.
+        // A stream keeps the flight of its first inference.
         let _ = self.flight.set(flight);
     }
 
-    /// Begins the log entry of one message, and returns its envelope. `calls` are charged for it, and `latest` is the
-    /// deadline of its stream.
+    /// Starts the log entry of one message, and returns it with an envelope that charges `calls` to the rate limit.
     pub(super) fn begin(
         &self,
         message: &Message,
         calls: u32,
-        latest: Option<Instant>,
+        stream_deadline: Option<Instant>,
     ) -> (LoggedRequest, Envelope) {
         let Message { request, arrived, .. } = message;
         let id = match request::id(&request.id) {
@@ -180,7 +178,7 @@ impl CallState {
         logged.is_for(&request.model_name);
         let traceparent = logged.trace(self.shared(), self.traceparent.clone());
         let envelope = Envelope {
-            stream_deadline: latest,
+            stream_deadline,
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             unpaid_calls: calls,
             part: self.part.clone(),
@@ -190,93 +188,98 @@ impl CallState {
         (logged, envelope)
     }
 
-    /// What is known of the one inference of a call.
+    /// Returns the flight of the call's first inference.
     pub(super) fn flight(&self) -> Option<&Flight> {
         self.flight.get()
     }
 
-    /// Who sends a further message of a stream: its key may have ended since the last one.
+    /// Authenticates the caller again for a stream's next message, since its key may have become invalid.
     pub(super) fn caller(&self, headers: &HeaderMap) -> Result<Caller, Status> {
         self.shared().auth.caller(&self.origin, headers).map_err(|rejection| status::of_rejection(&rejection))
     }
 
-    /// Answers the one message of a unary call.
+    /// Serves a unary `ModelInfer` call.
     pub(super) async fn infer(
         &self,
         request: ModelInferRequest,
     ) -> Result<Response<ModelInferResponse>, Status> {
-        let (room, bytes) = self.held.take().map_err(status::of_fault)?;
-        let message = Message { request, room, bytes, arrived: self.arrived };
+        let (reservation, bytes) = self.call_memory.take().map_err(status::of_fault)?;
+        let message = Message { request, reservation, bytes, arrived: self.arrived };
         let caller = self.caller.as_ref().ok_or_else(|| Status::internal("an inference is never free"))?;
         if self.is_for_text(&message.request) {
             let StreamedText { text, head } = self.generate(message, caller, 0, None).await?;
             let flight = text.flight();
             let whole = text.whole().await.map_err(status::of_fault)?;
             let mut response = Response::new(head.message(&whole.text, true));
-            status::worked(response.metadata_mut(), &flight);
+            status::add_flight(response.metadata_mut(), &flight);
             return Ok(response);
         }
-        // The call has paid for its one inference at the gateway.
-        let TensorResponse { response, room, flight } = self.run(message, caller, 0, None).await?;
-        self.held.keep(room);
+        // Admission has already charged for this inference.
+        let TensorResponse { response, reservation, flight } = self.run(message, caller, 0, None).await?;
+        self.call_memory.keep(reservation);
         let mut response = Response::new(response);
-        status::worked(response.metadata_mut(), &flight);
+        status::add_flight(response.metadata_mut(), &flight);
         Ok(response)
     }
 
-    /// Runs one inference, for which `calls` are charged. `latest` is the end of the stream that it is part of.
+    /// Runs one inference, and charges `calls` to the rate limit.
     pub(super) async fn run(
         &self,
         message: Message,
         caller: &Caller,
         calls: u32,
-        latest: Option<Instant>,
+        stream_deadline: Option<Instant>,
     ) -> Result<TensorResponse, Status> {
-        let (mut logged, envelope) = self.begin(&message, calls, latest);
-        let inference = Inference::new(&self.gateway, caller, envelope).after_upload(self.held.upload());
+        let (mut logged, envelope) = self.begin(&message, calls, stream_deadline);
+        let inference =
+            Inference::new(&self.gateway, caller, envelope).after_upload(self.call_memory.upload());
         let inferred = self.run_logged(inference, message, &mut logged).await;
         self.end_logged(logged, &inferred);
         inferred
     }
 
-    /// Writes an inference down, or a text that has begun.
+    /// Logs the outcome of an inference, or of the start of a text generation.
     pub(super) fn end_logged<T>(&self, logged: LoggedRequest, outcome: &Result<T, Status>) {
-        let ended = outcome.as_ref().map_or_else(status::ended, |_| RequestOutcome::well(StatusCode::OK));
-        logged.end(self.shared(), &ended);
+        let request_outcome =
+            outcome.as_ref().map_or_else(status::outcome, |_| RequestOutcome::well(StatusCode::OK));
+        logged.end(self.shared(), &request_outcome);
     }
 
     /// Logs the attempts of a failed inference, and returns its status.
     pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Status {
         logged.failed(&error);
-        error.flight().into_iter().for_each(|flight| self.note_tries(logged, flight));
+        error.flight().into_iter().for_each(|flight| self.record_flight(logged, flight));
         status::of_inference(error)
     }
 
     async fn run_logged(
         &self,
         inference: Inference<'_>,
-        Message { request, mut room, .. }: Message,
+        Message { request, mut reservation, .. }: Message,
         logged: &mut LoggedRequest,
     ) -> Result<TensorResponse, Status> {
         let mut decoded = request::read(request, &self.memory).map_err(status::of_fault)?;
-        // What came packed takes more than what came.
-        let unpacked = if self.packed.is_some() { decoded.sliced } else { 0 };
-        room.grow(decoded.made + unpacked).map_err(status::of_fault)?;
+        // Only the compressed size has been reserved so far.
+        let decompressed = if self.compression.is_some() { decoded.sliced } else { 0 };
+        reservation.grow(decoded.copied + decompressed).map_err(status::of_fault)?;
         let id = std::mem::take(&mut decoded.id);
         let memory = std::mem::take(&mut decoded.memory);
         let outcome = inference.infer(decoded.into_request()).await;
-        // The request is no longer held, so the answer may take its room.
-        drop(room);
-        let Inferred { reply, room, flight, .. } = outcome.map_err(|error| self.failed(logged, error))?;
-        self.note_tries(logged, flight.clone());
+        // Release the request's memory, so that the response can reserve it.
+        drop(reservation);
+        let Inferred { reply, room: reservation, flight, .. } =
+            outcome.map_err(|error| self.failed(logged, error))?;
+        self.record_flight(logged, flight.clone());
         let response = request::write(reply, id, &memory).map_err(status::of_fault)?;
-        Ok(TensorResponse { response, room, flight })
+        Ok(TensorResponse { response, reservation, flight })
     }
 }
 
-/// How the messages of a call are packed. Answers are then packed likewise: a client that sends plain ones, as nearly
-/// all do, gains nothing on a LAN from answers that cost the gateway a core.
-fn packed(headers: &HeaderMap) -> Option<CompressionEncoding> {
+/// Returns the compression of a call's requests, which its responses then use too.
+///
+/// Most clients do not compress, and on a LAN they gain nothing from compressed responses, which cost the gateway a
+/// core.
+fn compression(headers: &HeaderMap) -> Option<CompressionEncoding> {
     match headers.get("grpc-encoding")?.as_bytes() {
         b"gzip" => Some(CompressionEncoding::Gzip),
         b"deflate" => Some(CompressionEncoding::Deflate),
@@ -284,19 +287,19 @@ fn packed(headers: &HeaderMap) -> Option<CompressionEncoding> {
     }
 }
 
-/// The time that a client gives its call: at most eight digits and a unit.
+/// Parses the `grpc-timeout` header: at most eight digits and a unit.
 ///
 /// # Errors
-/// It is there, and is none.
+/// The header is present but malformed.
 fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Fault> {
     const DIGITS_MAX: usize = 8;
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
-    let wrong = || {
+    let malformed = || {
         lineside_gateway_core::errors::invalid(
             "grpc-timeout must be one to eight digits and a unit: H, M, S, m, u or n",
         )
     };
-    let (unit, digits) = value.as_bytes().split_last().ok_or_else(wrong)?;
+    let (unit, digits) = value.as_bytes().split_last().ok_or_else(malformed)?;
     let is_number = (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit.wrapping_sub(b'0')));
     match (is_number, unit) {
@@ -306,7 +309,7 @@ fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Fault> {
         (true, b'm') => Ok(Some(Duration::from_millis(number))),
         (true, b'u') => Ok(Some(Duration::from_micros(number))),
         (true, b'n') => Ok(Some(Duration::from_nanos(number))),
-        _ => Err(wrong()),
+        _ => Err(malformed()),
     }
 }
 
@@ -327,8 +330,8 @@ mod tests {
         assert_eq!(timeout("1500m"), Ok(Some(Duration::from_millis(1_500))));
         assert_eq!(timeout("7u"), Ok(Some(Duration::from_micros(7))));
         assert_eq!(timeout("0n"), Ok(Some(Duration::ZERO)));
-        for wrong in ["", "S", "5", "5s", "-1S", "1.5S", "123456789S", "1 S"] {
-            assert!(timeout(wrong).is_err(), "{wrong:?} was taken for a timeout");
+        for malformed in ["", "S", "5", "5s", "-1S", "1.5S", "123456789S", "1 S"] {
+            assert!(timeout(malformed).is_err(), "{malformed:?} was taken for a timeout");
         }
     }
 }

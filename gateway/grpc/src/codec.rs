@@ -1,8 +1,8 @@
-//! Decodes messages, after it has measured what they would become.
+//! A protobuf codec that checks a message's decoded size before decoding it.
 //!
-//! Protobuf is small on the wire and large in memory: two bytes make an empty input, one byte an INT64. So the limit on
-//! a message's length alone would let 64 MiB grow into gigabytes. A walk over the message's fields comes first; it
-//! allocates nothing, and passes over the bytes of raw tensors in one step.
+//! Protobuf is small on the wire and large in memory: an empty input takes two bytes, and an INT64 one. A limit on the
+//! message length alone would let 64 MiB expand to gigabytes. So the fields are scanned first, which allocates nothing
+//! and skips each raw tensor in one step.
 
 use std::{any::TypeId, marker::PhantomData};
 
@@ -18,13 +18,13 @@ use tonic_prost::{ProstCodec, ProstEncoder};
 
 use crate::{generated::inference::ModelInferRequest, status};
 
-/// Most parameters of a request, of one input or of one output: as in the REST form.
+/// The maximum number of parameters of a request, an input or an output, as in the REST API.
 pub(super) const PARAMETERS_MAX: usize = 64;
 
-/// What one element of BYTES takes in memory beside its bytes.
+/// The memory overhead of one BYTES element.
 const ELEMENT_BYTES: usize = size_of::<Bytes>();
 
-/// The codec of the service: what goes out is encoded as usual, what comes in is measured first.
+/// The service's codec. It encodes responses as usual, and measures requests before decoding them.
 #[derive(Debug)]
 pub(crate) struct MeasuredCodec<T, U>(PhantomData<(T, U)>);
 
@@ -53,7 +53,7 @@ where
     }
 }
 
-/// The half of [`MeasuredCodec`] that decodes.
+/// The decoder of [`MeasuredCodec`].
 #[derive(Debug)]
 pub(crate) struct MeasuredDecoder<U>(PhantomData<U>);
 
@@ -64,15 +64,15 @@ impl<U: Message + Default + 'static> Decoder for MeasuredDecoder<U> {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // Taken out of the buffer without copying; `bytes` fields are slices of it.
         let message = buffer.copy_to_bytes(buffer.remaining());
-        // Other messages hold names and flags, and are as short as those: see `SMALL_BYTES_MAX`.
+        // Other messages hold only names and flags, and are limited to `SMALL_BYTES_MAX`.
         if TypeId::of::<U>() == TypeId::of::<ModelInferRequest>() {
             measure(&message).map_err(status::of_fault)?;
         }
-        U::decode(message).map(Some).map_err(|error| status::of_fault(broken(&error.to_string())))
+        U::decode(message).map(Some).map_err(|error| status::of_fault(malformed(&error.to_string())))
     }
 }
 
-fn broken(why: &str) -> Fault {
+fn malformed(why: &str) -> Fault {
     Fault::new(FaultCode::InvalidRequest, format!("invalid message for this method: {why}"))
 }
 
@@ -82,17 +82,17 @@ fn measure(message: &[u8]) -> Result<(), Fault> {
     let mut outputs = 0;
     let mut raw = 0;
     let mut parameters = 0;
-    let mut room = usize::try_from(Limits::default().payload_bytes_max).unwrap_or(usize::MAX);
-    each(message, |field, value| match (field, value) {
+    let mut bytes_left = usize::try_from(Limits::default().payload_bytes_max).unwrap_or(usize::MAX);
+    for_each_field(message, |field, value| match (field, value) {
         (4, _) => count(&mut parameters, PARAMETERS_MAX, "parameters"),
         (5, Value::Bytes(input)) => {
             count(&mut inputs, TENSORS_MAX, "inputs")?;
-            measure_input(input, &mut room)
+            measure_input(input, &mut bytes_left)
         }
         (6, Value::Bytes(output)) => {
             count(&mut outputs, TENSORS_MAX, "outputs")?;
             let mut parameters = 0;
-            each(output, |field, _| match field {
+            for_each_field(output, |field, _| match field {
                 2 => count(&mut parameters, PARAMETERS_MAX, "parameters of an output"),
                 _ => Ok(()),
             })
@@ -102,12 +102,12 @@ fn measure(message: &[u8]) -> Result<(), Fault> {
     })
 }
 
-fn measure_input(input: &[u8], room: &mut usize) -> Result<(), Fault> {
+fn measure_input(input: &[u8], bytes_left: &mut usize) -> Result<(), Fault> {
     let mut parameters = 0;
     let mut dims = 0;
-    each(input, |field, value| match (field, value) {
+    for_each_field(input, |field, value| match (field, value) {
         (3, value) => {
-            dims += if let Value::Bytes(packed) = value { numbers(packed) } else { 1 };
+            dims += if let Value::Bytes(packed) = value { count_varints(packed) } else { 1 };
             if dims <= RANK_MAX {
                 Ok(())
             } else {
@@ -115,9 +115,9 @@ fn measure_input(input: &[u8], room: &mut usize) -> Result<(), Fault> {
             }
         }
         (4, _) => count(&mut parameters, PARAMETERS_MAX, "parameters of an input"),
-        (5, Value::Bytes(contents)) => each(contents, |field, value| {
-            let takes = contents_bytes(field, value);
-            *room = room.checked_sub(takes).ok_or_else(|| {
+        (5, Value::Bytes(contents)) => for_each_field(contents, |field, value| {
+            let size = contents_bytes(field, value);
+            *bytes_left = bytes_left.checked_sub(size).ok_or_else(|| {
                 let max = Limits::default().payload_bytes_max;
                 let text = format!(
                     "the elements in contents take more than {max} bytes together: send them as raw_input_contents"
@@ -130,7 +130,7 @@ fn measure_input(input: &[u8], room: &mut usize) -> Result<(), Fault> {
     })
 }
 
-/// What one field of `InferTensorContents` takes in memory.
+/// Returns the decoded size of one field of `InferTensorContents`.
 fn contents_bytes(field: u32, value: Value<'_>) -> usize {
     let width = match field {
         1 => 1,
@@ -142,13 +142,13 @@ fn contents_bytes(field: u32, value: Value<'_>) -> usize {
     match (field, value) {
         (8, Value::Bytes(element)) => ELEMENT_BYTES.saturating_add(element.len()),
         (6 | 7, Value::Bytes(packed)) => packed.len(),
-        (_, Value::Bytes(packed)) => numbers(packed).saturating_mul(width),
+        (_, Value::Bytes(packed)) => count_varints(packed).saturating_mul(width),
         (_, Value::Number) => width,
     }
 }
 
-/// How many numbers are packed here: each ends with a byte below 128.
-fn numbers(packed: &[u8]) -> usize {
+/// Counts packed varints, each of which ends with a byte below 128.
+fn count_varints(packed: &[u8]) -> usize {
     packed.iter().filter(|byte| **byte < 0x80).count()
 }
 
@@ -164,53 +164,53 @@ enum Value<'a> {
     Number,
 }
 
-/// Shows every field of a message to `see`.
-fn each<'a>(
+/// Calls `visit` with the number and value of each field in `message`.
+fn for_each_field<'a>(
     mut message: &'a [u8],
-    mut see: impl FnMut(u32, Value<'a>) -> Result<(), Fault>,
+    mut visit: impl FnMut(u32, Value<'a>) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let short = || broken("it ends within a field");
+    let truncated = || malformed("it ends within a field");
     while !message.is_empty() {
         let key = varint(&mut message)?;
-        let field = u32::try_from(key >> 3).map_err(|_| broken("a field has no number"))?;
+        let field = u32::try_from(key >> 3).map_err(|_| malformed("a field has no number"))?;
         let value = match key & 7 {
             0 => {
                 varint(&mut message)?;
                 Value::Number
             }
             1 => {
-                message = message.get(8..).ok_or_else(short)?;
+                message = message.get(8..).ok_or_else(truncated)?;
                 Value::Number
             }
             2 => {
-                let length = usize::try_from(varint(&mut message)?).map_err(|_| short())?;
-                let (value, rest) = message.split_at_checked(length).ok_or_else(short)?;
+                let length = usize::try_from(varint(&mut message)?).map_err(|_| truncated())?;
+                let (value, rest) = message.split_at_checked(length).ok_or_else(truncated)?;
                 message = rest;
                 Value::Bytes(value)
             }
             5 => {
-                message = message.get(4..).ok_or_else(short)?;
+                message = message.get(4..).ok_or_else(truncated)?;
                 Value::Number
             }
-            _ => return Err(broken("a field has a deprecated wire type")),
+            _ => return Err(malformed("a field has a deprecated wire type")),
         };
-        see(field, value)?;
+        visit(field, value)?;
     }
     Ok(())
 }
 
-/// A number in groups of seven bits, the lowest first.
+/// Reads a varint: groups of seven bits, least significant first.
 fn varint(bytes: &mut &[u8]) -> Result<u64, Fault> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let (first, rest) = bytes.split_first().ok_or_else(|| broken("it ends within a number"))?;
+        let (first, rest) = bytes.split_first().ok_or_else(|| malformed("it ends within a number"))?;
         *bytes = rest;
         value |= u64::from(first & 0x7f) << shift;
         if *first < 0x80 {
             return Ok(value);
         }
     }
-    Err(broken("a number has more than 64 bits"))
+    Err(malformed("a number has more than 64 bits"))
 }
 
 #[cfg(test)]
@@ -228,9 +228,9 @@ mod tests {
         InferInputTensor { name: "a".into(), contents: Some(contents), ..Default::default() }
     }
 
-    fn refused(message: &[u8], words: &str) {
-        let fault = measure(message).expect_err(words);
-        assert!(fault.message.contains(words), "{}", fault.message);
+    fn assert_rejected(message: &[u8], expected: &str) {
+        let fault = measure(message).expect_err(expected);
+        assert!(fault.message.contains(expected), "{}", fault.message);
     }
 
     #[test]
@@ -249,24 +249,27 @@ mod tests {
 
     #[test]
     fn a_message_that_would_swell_is_refused_before_it_is_made() {
-        // Two bytes each, hundreds in memory.
-        refused(&[0x2a, 0].repeat(1 << 20), "more than 256 inputs");
-        refused(&[0x32, 0].repeat(1 << 20), "more than 256 outputs");
-        refused(&[0x3a, 0].repeat(1 << 20), "more than 256 raw_input_contents");
-        refused(&[0x22, 0].repeat(1 << 20), "more than 64 parameters");
+        // Each entry takes two bytes on the wire, and up to hundreds in memory.
+        assert_rejected(&[0x2a, 0].repeat(1 << 20), "more than 256 inputs");
+        assert_rejected(&[0x32, 0].repeat(1 << 20), "more than 256 outputs");
+        assert_rejected(&[0x3a, 0].repeat(1 << 20), "more than 256 raw_input_contents");
+        assert_rejected(&[0x22, 0].repeat(1 << 20), "more than 64 parameters");
         let empty = vec![Bytes::new(); 3 << 20];
         let contents = InferTensorContents { bytes_contents: empty, ..Default::default() };
-        refused(&request(vec![input(contents)]), "raw_input_contents");
+        assert_rejected(&request(vec![input(contents)]), "raw_input_contents");
         let contents = InferTensorContents { int64_contents: vec![1; 9 << 20], ..Default::default() };
-        refused(&request(vec![input(contents)]), "raw_input_contents");
+        assert_rejected(&request(vec![input(contents)]), "raw_input_contents");
         let shape = vec![1; RANK_MAX + 1];
-        refused(&request(vec![InferInputTensor { shape, ..Default::default() }]), "more than 8 dimensions");
+        assert_rejected(
+            &request(vec![InferInputTensor { shape, ..Default::default() }]),
+            "more than 8 dimensions",
+        );
     }
 
     #[test]
     fn a_torn_message_says_so() {
         for torn in [&[0x2a][..], &[0x2a, 5, 1], &[0x80], &[0xff; 11], &[0x0b], &[0x09, 1], &[0x0d, 1]] {
-            refused(torn, "invalid message for this method");
+            assert_rejected(torn, "invalid message for this method");
         }
     }
 

@@ -1,5 +1,6 @@
-//! Language models over gRPC, as Triton's have it: `text_input` in, `text_output` out. A unary call gets the whole text, a
-//! stream a message for each token.
+//! Text generation over gRPC, with Triton's `text_input` and `text_output` tensors.
+//!
+//! A unary call returns the whole text, and a stream one message per token.
 
 use bytes::Bytes;
 use lineside_gateway_core::{
@@ -20,14 +21,14 @@ use crate::{
     request::{self, DecodedRequest, parameter},
 };
 
-/// The input that a language model takes, and the output that it gives.
+/// The names of a language model's input and output.
 const INPUT: &str = "text_input";
 const OUTPUT: &str = "text_output";
 
-/// Asks for tokens one by one, in models of Triton's; here the method says so.
+/// The input that enables streaming in Triton. It is ignored here, because the method decides.
 const STREAM: &str = "stream";
 
-/// A text on its way, and what its messages say of themselves.
+/// A running generation, with the fields that all its responses share.
 pub(super) struct StreamedText {
     pub(super) text: Generation,
     pub(super) head: TextHead,
@@ -38,12 +39,12 @@ pub(super) struct TextHead {
     id: String,
     model: String,
     version: ModelVersion,
-    /// Who answers for a routed model. A stream's metadata cannot say it for each request.
+    /// The source that serves a routed model. A stream's metadata cannot report it per request.
     source: Parameters,
 }
 
 impl TextHead {
-    /// A message with this piece of the text.
+    /// Builds a response that carries `text`.
     pub(super) fn message(&self, text: &str, is_last: bool) -> ModelInferResponse {
         let bytes = bytes_tensor([text.as_bytes()]).map(Bytes::from).unwrap_or_default();
         let output = InferOutputTensor {
@@ -75,19 +76,19 @@ impl CallState {
         })
     }
 
-    /// Begins a text, for which `calls` are charged. `latest` is the end of the stream that it is part of.
+    /// Starts a generation, and charges `calls` to the rate limit.
     pub(super) async fn generate(
         &self,
         message: Message,
         caller: &Caller,
         calls: u32,
-        latest: Option<Instant>,
+        stream_deadline: Option<Instant>,
     ) -> Result<StreamedText, Status> {
-        let (mut logged, envelope) = self.begin(&message, calls, latest);
+        let (mut logged, envelope) = self.begin(&message, calls, stream_deadline);
         let started = self.start(Inference::new(&self.gateway, caller, envelope), message).await;
         let started = started.map_err(|error| self.failed(&mut logged, error));
         if let Ok(started) = &started {
-            self.note_tries(&mut logged, started.text.flight());
+            self.record_flight(&mut logged, started.text.flight());
         }
         self.end_logged(logged, &started);
         started
@@ -104,7 +105,7 @@ impl CallState {
         envelope.timeout = shorter(envelope.timeout, timeout);
         envelope.context.affinity = affinity.or(envelope.context.affinity.take());
         let (request, mut head) = Self::text_request(&mut inference, decoded)?;
-        drop(message.room);
+        drop(message.reservation);
         let text = inference.generate(request).await?;
         if let Some(source) = text.flight().source {
             source.write(&mut head.source);
@@ -131,8 +132,8 @@ impl CallState {
             Some(Ok(elements)) if elements.len() == 1 => std::str::from_utf8(elements[0]).ok(),
             _ => None,
         };
-        let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a UTF-8 string"));
-        let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
+        let malformed = || invalid(format!("{INPUT} must be one element of BYTES, a UTF-8 string"));
+        let prompt = to_raw_value(text.ok_or_else(malformed)?).expect("a text is JSON");
         let options = serde_json::to_vec(&params.parameters).expect("numbers and texts are JSON");
         inference.envelope.is_local_only |= mark::in_body(&options);
         let options = GenerationOptions::read(&[PROMPT_FIELDS], &options, false)?;

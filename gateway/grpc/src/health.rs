@@ -1,4 +1,4 @@
-//! The standard health service: for load balancers, and free for everybody.
+//! The standard gRPC health service for load balancers. It is exempt from authentication and rate limits.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -10,14 +10,14 @@ use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_server::Health,
 };
 
-/// The services whose health can be asked for; the empty name is the whole server.
+/// The services whose health can be checked. The empty name means the whole server.
 const SERVICES: [&str; 2] = ["", super::INFERENCE];
 
-/// How often a watched gateway looks for a change that nothing rings for.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a watch polls for changes that trigger no notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The health of one gateway.
-pub(super) struct HealthOf(pub(super) Arc<Gateway>);
+/// The health service of one gateway.
+pub(super) struct HealthService(pub(super) Arc<Gateway>);
 
 fn status(gateway: &Gateway) -> ServingStatus {
     match gateway.shared.ready(&*gateway.cluster) {
@@ -27,7 +27,7 @@ fn status(gateway: &Gateway) -> ServingStatus {
 }
 
 #[tonic::async_trait]
-impl Health for HealthOf {
+impl Health for HealthService {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -45,55 +45,55 @@ impl Health for HealthOf {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let watched = Watched {
+        let watcher = Watcher {
             is_known: SERVICES.contains(&request.get_ref().service.as_str()),
             changes: self.0.cluster.changes(),
             gateway: Arc::clone(&self.0),
-            told: None,
+            last_sent: None,
         };
-        Ok(Response::new(Box::pin(stream::unfold(watched, Watched::next))))
+        Ok(Response::new(Box::pin(stream::unfold(watcher, Watcher::next))))
     }
 }
 
-/// One client's watch.
-struct Watched {
+/// The state of one `Watch` call.
+struct Watcher {
     gateway: Arc<Gateway>,
     is_known: bool,
     changes: Option<watch::Receiver<()>>,
-    told: Option<ServingStatus>,
+    last_sent: Option<ServingStatus>,
 }
 
-impl Watched {
-    /// Waits until there is something new to tell; `None` when the gateway leaves and has told so.
+impl Watcher {
+    /// Waits for the next status change. Returns `None` once a shutdown has been reported.
     async fn next(mut self) -> Option<(Result<HealthCheckResponse, Status>, Self)> {
         loop {
             let is_leaving = self.gateway.leaving.is_cancelled();
-            let now = match (self.is_known, is_leaving) {
+            let current = match (self.is_known, is_leaving) {
                 (false, _) => ServingStatus::ServiceUnknown,
                 (true, true) => ServingStatus::NotServing,
                 (true, false) => status(&self.gateway),
             };
-            if self.told.replace(now) != Some(now) {
-                return Some((Ok(HealthCheckResponse { status: now.into() }), self));
+            if self.last_sent.replace(current) != Some(current) {
+                return Some((Ok(HealthCheckResponse { status: current.into() }), self));
             }
             if is_leaving {
-                // Those who watch have time to see it, as those have who ask.
+                // Give watchers the same notice period as clients that poll.
                 let notice = self.gateway.shared.config().notice;
                 tokio::time::sleep(notice).await;
                 return None;
             }
             let changed = async {
-                let rang = match &mut self.changes {
+                let notified = match &mut self.changes {
                     Some(changes) => changes.changed().await.is_ok(),
                     None => false,
                 };
-                if !rang {
+                if !notified {
                     std::future::pending::<()>().await;
                 }
             };
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 () = self.gateway.leaving.cancelled() => {}
             }
         }

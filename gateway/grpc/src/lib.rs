@@ -1,13 +1,13 @@
-//! The Open Inference Protocol over gRPC, with health and reflection beside it.
+//! The Open Inference Protocol over gRPC, plus the health and reflection services.
 //!
 //! ```text
-//!            call_state        body           codec           service, stream          Cluster
-//! call ─► who, how long ─► watched bytes ─► measured ─► message to call ─► least busy node
-//!      ◄──── status: faults as codes, names, words ◄──── answer to message ◄──
+//!         call_state       body           codec         service, stream    Cluster
+//! call ─► auth, timeout ─► body limits ─► size check ─► message to call ─► least busy node
+//!      ◄──── status: fault to gRPC status ◄──────────── reply to message ◄──
 //! ```
 //!
-//! A call has the limits of any request: its quota, a place while it runs, room for its bytes, a deadline. Raw tensors
-//! are slices of the message that they came in, and of the node's answer.
+//! A call has the same limits as any request: rate, concurrency, memory budget and deadline. Raw tensors are not
+//! copied: they are slices of the request message or of the node's reply.
 
 mod body;
 mod codec;
@@ -52,31 +52,32 @@ use tonic_health::pb::health_server::HealthServer;
 use tracing::Instrument as _;
 
 use self::{
-    body::{Bounds, CountedBody, Record, WatchedBody},
+    body::{Bounds, CallRecord, CountedBody, WatchedBody},
     call_state::CallState,
     generated::inference::grpc_inference_service_server::{GrpcInferenceServiceServer, SERVICE_NAME},
-    health::HealthOf,
+    health::HealthService,
     service::Inference,
 };
 #[doc(hidden)]
 pub use generated::inference as messages;
 
-/// The protocol's service.
+/// The name of the Open Inference Protocol's service.
 const INFERENCE: &str = SERVICE_NAME;
 
-/// Longest message of the methods that carry no tensors, in bytes: names and flags, with room to spare.
+/// The maximum message size for methods without tensors, which is ample for their names and flags.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// Most messages of one reflection call: more than any tool asks.
+/// The maximum number of messages in a reflection call, which is more than any tool sends.
 const REFLECTIONS_MAX: u64 = 1_024;
 
-/// Whether a request is gRPC's, whatever its path.
+/// Returns whether a request has a gRPC content type, whatever its path.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Answers one gRPC call: unary or a stream both ways. Dropping the future, or the body that it gives, cancels what it
-/// asked of the cluster.
+/// Serves one unary or bidirectional streaming gRPC call.
+///
+/// Dropping the future or the response body cancels the call's work in the cluster.
 pub fn answer<'a>(
     gateway: &'a Arc<Gateway>,
     origin: &'a Origin,
@@ -84,40 +85,40 @@ pub fn answer<'a>(
 ) -> BoxFuture<'a, Response<OutBody>> {
     Box::pin(async move {
         let arrived = Instant::now();
-        let mut record = Record::new(&gateway.shared, arrived);
+        let mut record = CallRecord::new(&gateway.shared, arrived);
         let id = headers::request_id(request.headers());
         request.headers_mut().insert(headers::REQUEST_ID, id.clone());
         if request.version() != Version::HTTP_2 {
             let text = "gRPC needs HTTP/2: use prior knowledge (h2c), or ALPN over TLS";
             let rejection =
                 Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
-            record.tell(rejection.status.as_u16());
+            record.count(rejection.status.as_u16());
             return rejection.into_last_response(id);
         }
         let explain = explain::is_asked(request.headers(), request.uri());
         let span = tracing::debug_span!("grpc", ?id, path = request.uri().path());
-        let method = Method::at(request.uri().path());
-        let (is_free, is_probe) = (method.is_free(), method == Method::ModelReady);
+        let method = Method::from_path(request.uri().path());
+        let (is_exempt, is_probe) = (method.is_exempt(), method == Method::ModelReady);
         let state =
-            CallState::admit(gateway, origin, request.headers(), is_free, is_probe, arrived).map(Arc::new);
-        let answered = async {
+            CallState::admit(gateway, origin, request.headers(), is_exempt, is_probe, arrived).map(Arc::new);
+        let serving = async {
             match &state {
-                Ok(state) => Box::pin(method.answer(state, request)).await,
+                Ok(state) => Box::pin(method.serve(state, request)).await,
                 Err(status) => status.clone().into_http(),
             }
         };
-        let mut response = answered.instrument(span.clone()).await;
+        let mut response = serving.instrument(span.clone()).await;
         let headers = response.headers_mut();
-        // A call that is refused has its status in the head, and no body.
+        // A rejected call has a trailers-only response: the status is in the headers, and there is no body.
         if headers.contains_key(Status::GRPC_STATUS) {
-            let code = status::counted(headers);
-            record.tell(code);
+            let code = status::http_status(headers);
+            record.count(code);
             let reason = headers.get(Status::GRPC_MESSAGE);
             span.in_scope(|| tracing::debug!(code, ?reason, "a call was rejected"));
         }
         if explain {
             let flight = state.as_ref().ok().and_then(|state| state.flight());
-            let upload = state.as_ref().map(|state| state.held.upload().duration).unwrap_or_default();
+            let upload = state.as_ref().map(|state| state.call_memory.upload().duration).unwrap_or_default();
             explain::write_with_upload(
                 headers,
                 id.to_str().unwrap_or_default(),
@@ -127,12 +128,12 @@ pub fn answer<'a>(
             );
         }
         headers.insert(headers::REQUEST_ID, id);
-        let held = state.ok().map(|state| Arc::clone(&state.held));
-        response.map(|body| OutBody::Stream(CountedBody::new(body, record, held).boxed_unsync()))
+        let call_memory = state.ok().map(|state| Arc::clone(&state.call_memory));
+        response.map(|body| OutBody::Stream(CountedBody::new(body, record, call_memory).boxed_unsync()))
     })
 }
 
-/// What a path asks for, as far as it has bounds of its own.
+/// The method of a path. Methods with the same limits share a variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
     /// `ModelInfer`.
@@ -148,12 +149,12 @@ enum Method {
     /// `grpc.health.v1.Health`.
     Health,
     Reflection(reflection::Version),
-    /// Nothing is there.
-    Nothing,
+    /// An unknown service.
+    Unknown,
 }
 
 impl Method {
-    fn at(path: &str) -> Self {
+    fn from_path(path: &str) -> Self {
         match path.strip_prefix('/').and_then(|path| path.split_once('/')) {
             Some((INFERENCE, "ModelInfer")) => Self::Infer,
             Some((INFERENCE, "ModelStreamInfer")) => Self::Stream,
@@ -165,18 +166,18 @@ impl Method {
             Some(("grpc.reflection.v1alpha.ServerReflection", _)) => {
                 Self::Reflection(reflection::Version::V1Alpha)
             }
-            _ => Self::Nothing,
+            _ => Self::Unknown,
         }
     }
 
-    /// Whether limits pass it by: a full gateway must still be able to say that it is full.
-    const fn is_free(self) -> bool {
+    /// Whether the method bypasses admission, so that an overloaded gateway can still report its state.
+    const fn is_exempt(self) -> bool {
         matches!(self, Self::Server | Self::Health)
     }
 
     fn bounds(self, state: &CallState) -> Bounds {
         let config = state.shared().config();
-        let one = Bounds {
+        let unary = Bounds {
             message_bytes_max: SMALL_BYTES_MAX,
             messages_max: 1,
             pause_max: config.body_idle_max,
@@ -184,57 +185,61 @@ impl Method {
             deadline: Some(state.deadline()),
         };
         match self {
-            Self::Infer => Bounds { message_bytes_max: config.body_bytes_max, ..one },
+            Self::Infer => Bounds { message_bytes_max: config.body_bytes_max, ..unary },
             Self::Stream => Bounds {
                 message_bytes_max: config.body_bytes_max,
                 messages_max: u64::MAX,
-                between_max: stream::QUIET_MAX,
+                between_max: stream::IDLE_TIMEOUT,
                 deadline: None,
-                ..one
+                ..unary
             },
-            Self::Reflection(_) => Bounds { messages_max: REFLECTIONS_MAX, deadline: None, ..one },
-            Self::Server | Self::ModelReady | Self::Other | Self::Health | Self::Nothing => one,
+            Self::Reflection(_) => Bounds { messages_max: REFLECTIONS_MAX, deadline: None, ..unary },
+            Self::Server | Self::ModelReady | Self::Other | Self::Health | Self::Unknown => unary,
         }
     }
 
-    async fn answer(self, state: &Arc<CallState>, request: Request<Incoming>) -> Response<tonic::body::Body> {
+    async fn serve(self, state: &Arc<CallState>, request: Request<Incoming>) -> Response<tonic::body::Body> {
         if self == Self::Infer
             && let Err(fault) = state.shared().capacity.has_room(state.client())
         {
             return status::of_fault(fault).into_http();
         }
         if self == Self::Infer {
-            state.held.follow(Upload::of_request(&state.shared().config(), state.timeout, state.arrived));
+            state.call_memory.track_upload(Upload::of_request(
+                &state.shared().config(),
+                state.timeout,
+                state.arrived,
+            ));
         }
         let bounds = self.bounds(state);
-        let request = request.map(|body| WatchedBody::new(body, Arc::clone(&state.held), bounds));
-        let answered = match self {
+        let request = request.map(|body| WatchedBody::new(body, Arc::clone(&state.call_memory), bounds));
+        let result = match self {
             Self::Infer | Self::Stream | Self::Server | Self::ModelReady | Self::Other => {
-                let packed = state.packed.filter(|_| state.shared().config().compression);
+                let compression = state.compression.filter(|_| state.shared().config().compression);
                 let service = Inference(Arc::clone(state));
                 let mut server = GrpcInferenceServiceServer::new(service)
                     .max_decoding_message_size(bounds.message_bytes_max)
                     .accept_compressed(CompressionEncoding::Gzip)
                     .accept_compressed(CompressionEncoding::Deflate);
-                if let Some(packed) = packed {
-                    server = server.send_compressed(packed);
+                if let Some(compression) = compression {
+                    server = server.send_compressed(compression);
                 }
                 server.call(request).await
             }
             Self::Health => {
-                let mut server = HealthServer::new(HealthOf(Arc::clone(&state.gateway)))
+                let mut server = HealthServer::new(HealthService(Arc::clone(&state.gateway)))
                     .max_decoding_message_size(bounds.message_bytes_max);
                 server.call(request).await
             }
             Self::Reflection(version) => {
-                return reflection::answer(version, request.map(tonic::body::Body::new)).await;
+                return reflection::serve(version, request.map(tonic::body::Body::new)).await;
             }
-            Self::Nothing => {
+            Self::Unknown => {
                 let text = "unknown service; reflection lists the available services";
                 return status::of_fault(Fault::new(FaultCode::MethodNotFound, text)).into_http();
             }
         };
-        match answered {
+        match result {
             Ok(response) => response,
             Err(never) => match never {},
         }
@@ -264,12 +269,12 @@ mod tests {
         let service = &set.file[0].service[0];
         assert_eq!(format!("{}.{}", set.file[0].package(), service.name()), INFERENCE);
         for method in &service.method {
-            let at = Method::at(&format!("/{INFERENCE}/{}", method.name()));
-            assert_ne!(at, Method::Nothing);
-            assert_eq!(at == Method::Stream, method.client_streaming(), "{}", method.name());
+            let parsed = Method::from_path(&format!("/{INFERENCE}/{}", method.name()));
+            assert_ne!(parsed, Method::Unknown);
+            assert_eq!(parsed == Method::Stream, method.client_streaming(), "{}", method.name());
         }
-        for nothing in ["/", "", "/inference.GRPCInferenceService", "/v2/models/add/infer", "//"] {
-            assert_eq!(Method::at(nothing), Method::Nothing, "{nothing:?}");
+        for unknown in ["/", "", "/inference.GRPCInferenceService", "/v2/models/add/infer", "//"] {
+            assert_eq!(Method::from_path(unknown), Method::Unknown, "{unknown:?}");
         }
     }
 }

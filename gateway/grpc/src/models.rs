@@ -1,10 +1,10 @@
-//! What the cluster says of its models, in the protocol's messages. Pure.
+//! Converts model metadata, configuration and statistics to the protocol's messages. Pure.
 
 use std::collections::HashMap;
 
 use lineside_gateway_api::{oip::ModelMetadata, rest};
 use lineside_gateway_core::errors::{excerpt, invalid};
-use lineside_wire::{BatchStatistics, Fault, ModelStatistics as Counted, Spent, TensorSpec};
+use lineside_wire::{BatchStatistics, Fault, ModelStatistics as WireStatistics, Spent, TensorSpec};
 
 use crate::generated::inference::{
     DataType, InferBatchStatistics, InferResponseStatistics, InferStatistics, MemoryUsage, ModelConfig,
@@ -38,7 +38,7 @@ pub(super) fn metadata(model: &ModelMetadata<'_>) -> ModelMetadataResponse {
     }
 }
 
-/// The settings of a model, in Triton's form.
+/// Converts a model's configuration to Triton's message.
 pub(super) fn config(config: rest::ModelConfig<'_>) -> ModelConfig {
     let data_type = |name: &str| DataType::from_str_name(name).unwrap_or_default().into();
     let input = |input: rest::config::Input<'_>| ModelInput {
@@ -88,18 +88,18 @@ fn policy(policy: rest::config::VersionPolicy) -> PolicyChoice {
     }
 }
 
-/// How requests wait.
+/// Converts the batching settings. Sequence batching takes precedence.
 fn scheduling(
-    joined_by: Option<rest::config::DynamicBatching>,
+    dynamic: Option<rest::config::DynamicBatching>,
     sequences: Option<rest::config::SequenceBatching>,
 ) -> Option<SchedulingChoice> {
-    let joined = |joined: rest::config::DynamicBatching| {
+    let batching = |batching: rest::config::DynamicBatching| {
         SchedulingChoice::DynamicBatching(ModelDynamicBatching {
-            preferred_batch_size: joined.preferred_batch_size,
-            max_queue_delay_microseconds: joined.max_queue_delay_microseconds,
-            preserve_ordering: joined.preserve_ordering,
-            priority_levels: joined.priority_levels,
-            default_priority_level: joined.default_priority_level,
+            preferred_batch_size: batching.preferred_batch_size,
+            max_queue_delay_microseconds: batching.max_queue_delay_microseconds,
+            preserve_ordering: batching.preserve_ordering,
+            priority_levels: batching.priority_levels,
+            default_priority_level: batching.default_priority_level,
         })
     };
     let sequences = sequences.map(|sequences: rest::config::SequenceBatching| {
@@ -113,7 +113,7 @@ fn scheduling(
             strategy_choice,
         })
     });
-    sequences.or_else(|| joined_by.map(joined))
+    sequences.or_else(|| dynamic.map(batching))
 }
 
 pub(super) fn index_row(row: &rest::IndexRow<'_>) -> ModelIndex {
@@ -125,49 +125,49 @@ pub(super) fn index_row(row: &rest::IndexRow<'_>) -> ModelIndex {
     }
 }
 
-pub(super) fn statistics(counted: Counted) -> ModelStatistics {
+pub(super) fn statistics(stats: WireStatistics) -> ModelStatistics {
     let batch = |batch: BatchStatistics| InferBatchStatistics {
         batch_size: batch.batch_size,
         compute_input: spent(batch.compute_input),
         compute_infer: spent(batch.compute_infer),
         compute_output: spent(batch.compute_output),
     };
-    let first = response(&rest::Responses::of(&counted));
-    let memory = rest::MemoryUsage::of(&counted).map(|memory| MemoryUsage {
+    let first = response(&rest::Responses::of(&stats));
+    let memory = rest::MemoryUsage::of(&stats).map(|memory| MemoryUsage {
         r#type: memory.kind.to_owned(),
         id: memory.id,
         byte_size: memory.byte_size,
     });
     ModelStatistics {
-        name: counted.name.as_str().to_owned(),
-        version: counted.version.to_string(),
-        last_inference: counted.last_inference_ms,
-        inference_count: counted.inference_count,
-        execution_count: counted.execution_count,
+        name: stats.name.as_str().to_owned(),
+        version: stats.version.to_string(),
+        last_inference: stats.last_inference_ms,
+        inference_count: stats.inference_count,
+        execution_count: stats.execution_count,
         inference_stats: Some(InferStatistics {
-            success: spent(counted.success),
-            fail: spent(counted.fail),
-            queue: spent(counted.queue),
-            compute_input: spent(counted.compute_input),
-            compute_infer: spent(counted.compute_infer),
-            compute_output: spent(counted.compute_output),
-            cache_hit: spent(counted.cache_hit),
-            cache_miss: spent(counted.cache_miss),
+            success: spent(stats.success),
+            fail: spent(stats.fail),
+            queue: spent(stats.queue),
+            compute_input: spent(stats.compute_input),
+            compute_infer: spent(stats.compute_infer),
+            compute_output: spent(stats.compute_output),
+            cache_hit: spent(stats.cache_hit),
+            cache_miss: spent(stats.cache_miss),
         }),
-        batch_stats: counted.batches.into_iter().map(batch).collect(),
+        batch_stats: stats.batches.into_iter().map(batch).collect(),
         memory_usage: memory.into_iter().collect(),
         response_stats: HashMap::from([(rest::Responses::FIRST.to_owned(), first)]),
     }
 }
 
-const fn response(counted: &rest::Responses) -> InferResponseStatistics {
+const fn response(stats: &rest::Responses) -> InferResponseStatistics {
     InferResponseStatistics {
-        compute_infer: spent(counted.compute_infer),
-        compute_output: spent(counted.compute_output),
-        success: spent(counted.success),
-        fail: spent(counted.fail),
-        empty_response: spent(counted.empty_response),
-        cancel: spent(counted.cancel),
+        compute_infer: spent(stats.compute_infer),
+        compute_output: spent(stats.compute_output),
+        success: spent(stats.success),
+        fail: spent(stats.fail),
+        empty_response: spent(stats.empty_response),
+        cancel: spent(stats.cancel),
     }
 }
 
@@ -175,7 +175,7 @@ const fn spent(spent: Spent) -> Option<StatisticDuration> {
     Some(StatisticDuration { count: spent.count, ns: spent.ns })
 }
 
-/// The gateway's log in Triton's settings.
+/// Converts the gateway's log settings to Triton's form.
 pub(super) fn log_settings(
     settings: &rest::LogSettings,
 ) -> HashMap<String, log_settings_response::SettingValue> {
@@ -193,10 +193,10 @@ pub(super) fn log_settings(
     .into()
 }
 
-/// What is to change in the log.
+/// Parses a request to change the log settings.
 ///
 /// # Errors
-/// A setting is not known, or is of another type.
+/// A setting is unknown, or has the wrong type.
 pub(super) fn log_change(
     settings: HashMap<String, log_settings_request::SettingValue>,
 ) -> Result<rest::LogChange, Fault> {
@@ -246,10 +246,10 @@ mod tests {
                 engine: Some(Box::new(engine.clone())),
                 ..model("echo", ModelState::Ready)
             };
-            let told = rest::ModelConfig::of(&model);
-            let data_type = told.input[0].data_type;
-            let kind = told.instance_group[0].kind;
-            let config = config(told);
+            let rest_config = rest::ModelConfig::of(&model);
+            let data_type = rest_config.input[0].data_type;
+            let kind = rest_config.instance_group[0].kind;
+            let config = config(rest_config);
             assert_eq!(
                 DataType::try_from(config.input[0].data_type).map(|it| it.as_str_name()),
                 Ok(data_type)

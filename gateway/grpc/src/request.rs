@@ -1,4 +1,4 @@
-//! A `ModelInferRequest` into what the cluster is asked. Pure.
+//! Converts a `ModelInferRequest` to a cluster call, and its reply to a `ModelInferResponse`. Pure.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,29 +26,29 @@ use crate::generated::inference::{
     model_infer_response::InferOutputTensor,
 };
 
-/// Longest id of a request, in bytes: it is repeated in the answer, also in one that holds no room for it.
+/// The maximum length of a request id. It is echoed even in responses that have no memory reservation.
 const ID_BYTES_MAX: usize = 1 << 10;
 
-/// A request that is understood, but for whether the model likes it.
+/// A decoded request, not yet validated against the model.
 #[derive(Debug)]
 pub(super) struct DecodedRequest {
-    /// Comes back in the answer.
+    /// Echoed in the response.
     pub(super) id: String,
     params: InferParams,
     payload: PayloadBuilder,
     settings: Settings,
-    /// Bytes of the payload that were made out of `contents`, beside the message.
-    pub(super) made: usize,
-    /// Bytes of the payload that are slices of the message.
+    /// The payload bytes copied from `contents` or shared memory, which take memory in addition to the message.
+    pub(super) copied: usize,
+    /// The payload bytes that are slices of the message.
     pub(super) sliced: usize,
-    /// Where outputs go that do not come with the answer.
+    /// The shared memory destinations of outputs, by name.
     pub(super) memory: Vec<(String, Destination)>,
 }
 
 impl DecodedRequest {
-    /// The id, the params, and the bytes of each input.
+    /// Returns the id, the params and the bytes of each input.
     pub(super) fn into_parts(self) -> (String, InferParams, Vec<Bytes>) {
-        // Between two inputs there may be filling.
+        // There may be padding between inputs.
         let pieces = self.payload.into_chunks().concat();
         let payload = Bytes::from(pieces);
         let bytes = lineside_wire::split_tensors(self.params.inputs.clone(), &payload);
@@ -68,44 +68,47 @@ impl DecodedRequest {
     }
 }
 
-/// A model as a request names it; an empty version leaves it to the nodes.
+/// Parses a request's model name and version. An empty version leaves the choice to the nodes.
 ///
 /// # Errors
-/// What cannot be a name or a version names nothing that exists.
+/// A malformed name or version is reported as an unknown model.
 pub(super) fn target(name: &str, version: &str) -> Result<(ModelName, Option<ModelVersion>), Fault> {
-    let asked = (!version.is_empty()).then_some(version);
-    let unknown = || unknown_model(name, asked);
+    let requested = (!version.is_empty()).then_some(version);
+    let unknown = || unknown_model(name, requested);
     let model = name.parse().map_err(|_| unknown())?;
-    Ok((model, asked.map(str::parse).transpose().map_err(|_| unknown())?))
+    Ok((model, requested.map(str::parse).transpose().map_err(|_| unknown())?))
 }
 
-/// The id of a request, where it is one.
+/// Returns a request's id, unless it is too long.
 pub(super) fn id(id: &str) -> Option<&str> {
     (id.len() <= ID_BYTES_MAX).then_some(id)
 }
 
-/// Reads a request. Raw contents stay where they lie.
+/// Decodes a request without copying its raw contents.
 ///
 /// # Errors
-/// Says in words which part is wrong, and what it should be.
+/// A field is invalid. The message names it and the expected value.
 pub(super) fn read(request: ModelInferRequest, memory: &Access) -> Result<DecodedRequest, Fault> {
     let id = id(&request.id).ok_or_else(|| invalid(format!("the id is longer than {ID_BYTES_MAX} bytes")))?;
     let id = id.to_owned();
     let (model, version) = target(&request.model_name, &request.model_version)?;
     let mut parameters = parameters(request.parameters);
-    let of_tensors = request.inputs.iter().map(|input| &input.parameters);
-    let mut of_tensors = of_tensors.chain(request.outputs.iter().map(|output| &output.parameters)).flatten();
+    let tensor_parameters = request.inputs.iter().map(|input| &input.parameters);
+    let mut tensor_parameters =
+        tensor_parameters.chain(request.outputs.iter().map(|output| &output.parameters)).flatten();
     let allows = Some(ParameterChoice::BoolParam(false));
-    if of_tensors.any(|(name, value)| mark::is_name(name.as_bytes()) && value.parameter_choice != allows) {
+    if tensor_parameters
+        .any(|(name, value)| mark::is_name(name.as_bytes()) && value.parameter_choice != allows)
+    {
         parameters.insert("local_only".to_owned(), Parameter::Bool(true));
     }
     let settings = Settings::take(&mut parameters)?;
-    let Tensors { headers, payload, made, sliced } =
+    let Tensors { headers, payload, copied, sliced } =
         tensors(request.inputs, request.raw_input_contents, memory)?;
     let RequestedOutputs { outputs, classification, memory } = outputs(request.outputs, memory)?;
     let params =
         InferParams { model, version, inputs: headers, outputs, parameters, task: None, classification };
-    Ok(DecodedRequest { id, params, payload, settings, made, sliced, memory })
+    Ok(DecodedRequest { id, params, payload, settings, copied, sliced, memory })
 }
 
 fn parameters(parameters: HashMap<String, InferParameter>) -> Parameters {
@@ -119,7 +122,7 @@ fn parameters(parameters: HashMap<String, InferParameter>) -> Parameters {
             },
             Some(ParameterChoice::DoubleParam(value)) => Parameter::Number(value),
             Some(ParameterChoice::StringParam(value)) => Parameter::Text(value),
-            // What a program writes of a field that nobody has set.
+            // Clients send an unset parameter without a value.
             None => return None,
         };
         Some((name, value))
@@ -131,14 +134,14 @@ fn parameters(parameters: HashMap<String, InferParameter>) -> Parameters {
 struct Tensors {
     headers: Vec<TensorHeader>,
     payload: PayloadBuilder,
-    made: usize,
+    copied: usize,
     sliced: usize,
 }
 
-/// Where a tensor lies in shared memory, by its parameters; `None` where it comes with the message.
+/// Returns a tensor's location in shared memory, or `None` if the message carries its data.
 ///
 /// # Errors
-/// It is not said whole.
+/// The shared memory parameters are incomplete.
 fn place(parameters: &HashMap<String, InferParameter>) -> Result<Option<Place>, String> {
     let choice = |name: &str| parameters.get(name).and_then(|value| value.parameter_choice.as_ref());
     let number = |name: &str| match choice(name) {
@@ -188,7 +191,7 @@ fn tensors(inputs: Vec<InferInputTensor>, raw: Vec<Bytes>, memory: &Access) -> R
                 excerpt(&name)
             )));
         }
-        *if is_raw && is_sent { &mut tensors.sliced } else { &mut tensors.made } += bytes.len();
+        *if is_raw && is_sent { &mut tensors.sliced } else { &mut tensors.copied } += bytes.len();
         tensors.headers.push(header);
         tensors.payload.push(bytes);
     }
@@ -201,27 +204,27 @@ fn tensor(
     memory: &Access,
 ) -> Result<(TensorHeader, Bytes), Fault> {
     let InferInputTensor { name, datatype, shape, parameters, contents } = input;
-    let about = |text: String| invalid(format!("input {:?}: {text}", excerpt(&name)));
-    let datatype: Datatype = datatype.parse().map_err(|error| about(format!("{error}")))?;
-    let shape = dims_of(&shape).map_err(about)?;
-    let shape = Shape::new(shape).map_err(|error| about(error.to_string()))?;
-    let there = match place(&parameters).map_err(about)? {
-        Some(place) => Some(memory.as_ref().map_err(|why| about((*why).to_owned()))?.read(&place)?),
+    let error_for = |text: String| invalid(format!("input {:?}: {text}", excerpt(&name)));
+    let datatype: Datatype = datatype.parse().map_err(|error| error_for(format!("{error}")))?;
+    let shape = dims_of(&shape).map_err(error_for)?;
+    let shape = Shape::new(shape).map_err(|error| error_for(error.to_string()))?;
+    let shared = match place(&parameters).map_err(error_for)? {
+        Some(place) => Some(memory.as_ref().map_err(|why| error_for((*why).to_owned()))?.read(&place)?),
         None => None,
     };
     let contents = contents.filter(|contents| fields(contents).into_iter().any(|(_, count)| count > 0));
-    let bytes = match (there.or(raw), contents) {
+    let bytes = match (shared.or(raw), contents) {
         (Some(_), Some(_)) => {
             let text = "it has contents although there are raw_input_contents: use one form for all inputs";
-            return Err(about(text.to_owned()));
+            return Err(error_for(text.to_owned()));
         }
         (Some(bytes), None) => bytes,
         // An empty tensor has no elements to send.
         (None, contents) => {
-            typed(datatype, shape.elements(), &contents.unwrap_or_default()).map_err(about)?
+            typed(datatype, shape.elements(), &contents.unwrap_or_default()).map_err(error_for)?
         }
     };
-    shape.check(datatype, &bytes).map_err(|error| about(error.to_string()))?;
+    shape.check(datatype, &bytes).map_err(|error| error_for(error.to_string()))?;
     let shape = shape.dims().to_vec();
     let byte_length = bytes.len() as u64;
     Ok((TensorHeader { name, datatype, shape, byte_length }, bytes))
@@ -241,7 +244,7 @@ fn fields(contents: &InferTensorContents) -> [(&'static str, usize); 8] {
     ]
 }
 
-/// The field for a datatype; `None` for those that only come raw.
+/// Returns the `contents` field for a datatype, or `None` if it can only be sent raw.
 const fn field_of(datatype: Datatype) -> Option<&'static str> {
     Some(match datatype {
         Datatype::Bool => "bool_contents",
@@ -256,7 +259,7 @@ const fn field_of(datatype: Datatype) -> Option<&'static str> {
     })
 }
 
-/// The bytes of typed elements, or what is wrong in words.
+/// Converts typed contents to raw bytes, or returns an error message.
 fn typed(datatype: Datatype, elements: u64, contents: &InferTensorContents) -> Result<Bytes, String> {
     let field = field_of(datatype)
         .ok_or_else(|| format!("{datatype} has no field in contents: send it as raw_input_contents"))?;
@@ -291,13 +294,13 @@ fn typed(datatype: Datatype, elements: u64, contents: &InferTensorContents) -> R
         Datatype::Bytes => {
             bytes_tensor(c.bytes_contents.iter().map(AsRef::as_ref)).map_err(|error| error.to_string())?
         }
-        // They have no field, and were refused above.
+        // These have no field, and were rejected above.
         Datatype::Fp16 | Datatype::Bf16 => Vec::new(),
     };
     Ok(bytes.into())
 }
 
-/// The bytes of numbers that come in a wider type than their own.
+/// Narrows numbers from their field's type to the tensor's, and returns their bytes.
 fn narrowed<W: Copy + std::fmt::Display, T: TryFrom<W>, const N: usize>(
     values: &[W],
     datatype: Datatype,
@@ -312,13 +315,12 @@ fn narrowed<W: Copy + std::fmt::Display, T: TryFrom<W>, const N: usize>(
     Ok(out)
 }
 
-/// What is wanted of the outputs.
 struct RequestedOutputs {
-    /// Their names.
+    /// The output names.
     outputs: Vec<String>,
-    /// Of how many elements only the largest.
+    /// The top-k count of each output that requests classification.
     classification: BTreeMap<String, u32>,
-    /// Where those go that do not come with the answer.
+    /// The shared memory destinations, by output name.
     memory: Vec<(String, Destination)>,
 }
 
@@ -334,18 +336,18 @@ fn outputs(outputs: Vec<InferRequestedOutputTensor>, memory: &Access) -> Result<
         if names.contains(&name) {
             return Err(invalid(format!("the output {:?} is requested twice", excerpt(&name))));
         }
-        let about = |text: String| invalid(format!("output {:?}: {text}", excerpt(&name)));
-        if let Some(place) = place(&parameters).map_err(about)? {
-            let regions = memory.as_ref().map_err(|why| about((*why).to_owned()))?;
+        let error_for = |text: String| invalid(format!("output {:?}: {text}", excerpt(&name)));
+        if let Some(place) = place(&parameters).map_err(error_for)? {
+            let regions = memory.as_ref().map_err(|why| error_for((*why).to_owned()))?;
             destinations.push((name.clone(), regions.destination(place)?));
         }
-        let wanted = parameters.remove("classification").map(|wanted| match wanted.parameter_choice {
+        let top_k = parameters.remove("classification").map(|top_k| match top_k.parameter_choice {
             Some(ParameterChoice::Int64Param(count)) => u32::try_from(count).ok(),
             Some(ParameterChoice::Uint64Param(count)) => u32::try_from(count).ok(),
             _ => None,
         });
-        match wanted {
-            // As with Triton, none of the elements means all of them.
+        match top_k {
+            // As in Triton, 0 means all elements.
             None | Some(Some(0)) => {}
             Some(Some(count)) => drop(classification.insert(name.clone(), count)),
             Some(None) => {
@@ -358,10 +360,10 @@ fn outputs(outputs: Vec<InferRequestedOutputTensor>, memory: &Access) -> Result<
     Ok(RequestedOutputs { outputs: names, classification, memory: destinations })
 }
 
-/// The answer of a node in the protocol's form. Its tensors stay where they lie.
+/// Converts a node's reply to a response. Tensors are copied only to shared memory.
 ///
 /// # Errors
-/// The node's answer is broken, or does not fit the shared memory that is given for it.
+/// The reply is malformed, or an output does not fit its shared memory region.
 pub(super) fn write(
     reply: InferReply,
     id: String,
@@ -379,26 +381,29 @@ pub(super) fn write(
         raw_output_contents: Vec::with_capacity(tensors.len()),
     };
     for tensor in tensors {
-        let there = memory.iter().find(|(name, _)| *name == tensor.name).map(|(_, there)| there);
-        if let Some(there) = there {
-            there.write(&tensor.name, &tensor.bytes)?;
+        let destination =
+            memory.iter().find(|(name, _)| *name == tensor.name).map(|(_, destination)| destination);
+        if let Some(destination) = destination {
+            destination.write(&tensor.name, &tensor.bytes)?;
         }
-        let parameters = there.map(|there| in_memory(&there.place, tensor.bytes.len())).unwrap_or_default();
+        let parameters = destination
+            .map(|destination| in_memory(&destination.place, tensor.bytes.len()))
+            .unwrap_or_default();
         response.outputs.push(InferOutputTensor {
             name: tensor.name,
             datatype: tensor.datatype.as_str().to_owned(),
-            // No dimension of a shape is larger than an `i64`: so few elements it has.
+            // The limit on a shape's elements keeps every dimension within an `i64`.
             shape: tensor.shape.dims().iter().map(|dim| i64::try_from(*dim).unwrap_or(i64::MAX)).collect(),
             parameters,
             contents: None,
         });
-        // Clients count by the outputs: one in memory has an empty place among the others.
-        response.raw_output_contents.push(if there.is_some() { Bytes::new() } else { tensor.bytes });
+        // Clients index the contents by output, so one in shared memory needs an empty entry.
+        response.raw_output_contents.push(if destination.is_some() { Bytes::new() } else { tensor.bytes });
     }
     Ok(response)
 }
 
-/// The parameters of an output that was put there.
+/// Returns the response parameters of an output that was written to shared memory.
 fn in_memory(place: &Place, length: usize) -> HashMap<String, InferParameter> {
     let number = |value: u64| Parameter::Integer(i64::try_from(value).unwrap_or(i64::MAX));
     let parameters = [
@@ -409,7 +414,7 @@ fn in_memory(place: &Place, length: usize) -> HashMap<String, InferParameter> {
     parameters.map(|(name, value)| (name.to_owned(), parameter(value))).into()
 }
 
-/// A parameter on its way out.
+/// Converts a parameter to its protobuf form.
 pub(super) fn parameter(value: Parameter) -> InferParameter {
     let choice = match value {
         Parameter::Bool(value) => ParameterChoice::BoolParam(value),

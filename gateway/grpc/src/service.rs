@@ -1,4 +1,4 @@
-//! The Open Inference Protocol's service: each method asks the cluster what the REST form asks it.
+//! The Open Inference Protocol's gRPC service. Each method makes the same cluster calls as its REST route.
 
 use std::sync::Arc;
 
@@ -20,34 +20,33 @@ use crate::{
     call_state::CallState,
     generated::inference::{grpc_inference_service_server::GrpcInferenceService, *},
     models, request, status,
-    stream::{self, Answers},
+    stream::{self, ResponseStream},
 };
 
 /// The service for one call.
 pub(super) struct Inference(pub(super) Arc<CallState>);
 
-/// What a method gives.
-type Answered<T> = Result<Response<T>, Status>;
+type GrpcResult<T> = Result<Response<T>, Status>;
 
-/// What is not served, with the reason.
-fn not_served<T>(why: &str) -> Answered<T> {
+/// Returns `UNIMPLEMENTED` with the given reason.
+fn not_served<T>(why: &str) -> GrpcResult<T> {
     Err(status::of_fault(Fault::new(FaultCode::MethodNotFound, why)))
 }
 
 const NO_CUDA_MEMORY: &str = "CUDA shared memory is not supported: send tensors in the message";
 
-/// A version as a request gives it: empty is none.
-fn named(version: &str) -> Option<&str> {
+/// Maps an empty string, which protobuf uses for an unset field, to `None`.
+fn non_empty(version: &str) -> Option<&str> {
     (!version.is_empty()).then_some(version)
 }
 
 impl Inference {
-    /// The models of the cluster, of which this one has its whole description.
+    /// Returns the cluster's models, with the full description of the named one.
     async fn described(&self, name: &str, version: &str) -> Arc<[ModelInfo]> {
-        described(&self.0.gateway, name, named(version), self.0.deadline()).await
+        described(&self.0.gateway, name, non_empty(version), self.0.deadline()).await
     }
 
-    /// The regions of shared memory, for who may use them.
+    /// Returns the shared memory regions, if the caller may use them.
     fn regions(&self) -> Result<&Regions, Status> {
         self.0.may(Permission::Infer, None)?;
         served(&self.0.memory).map(Arc::as_ref).map_err(status::of_fault)
@@ -71,7 +70,7 @@ impl Inference {
         let result = changed.map_err(status::of_fault)?;
         match rest::outcome(change, name, &result).map_err(status::of_fault)? {
             Outcome::Done => Ok(()),
-            // It may have begun on some: another try does no harm, but will fail likewise until somebody looks.
+            // Some nodes may have begun the change. A retry is harmless, but fails until the cause is fixed.
             Outcome::Failed { error, executed } => Err(status::of_change(&error, executed)),
         }
     }
@@ -79,26 +78,26 @@ impl Inference {
 
 #[tonic::async_trait]
 impl GrpcInferenceService for Inference {
-    async fn server_live(&self, _: Request<ServerLiveRequest>) -> Answered<ServerLiveResponse> {
+    async fn server_live(&self, _: Request<ServerLiveRequest>) -> GrpcResult<ServerLiveResponse> {
         Ok(Response::new(ServerLiveResponse { live: true }))
     }
 
-    async fn server_ready(&self, _: Request<ServerReadyRequest>) -> Answered<ServerReadyResponse> {
+    async fn server_ready(&self, _: Request<ServerReadyRequest>) -> GrpcResult<ServerReadyResponse> {
         let ready = self.0.shared().ready(self.0.cluster()).is_ok();
         Ok(Response::new(ServerReadyResponse { ready }))
     }
 
-    async fn model_ready(&self, request: Request<ModelReadyRequest>) -> Answered<ModelReadyResponse> {
+    async fn model_ready(&self, request: Request<ModelReadyRequest>) -> GrpcResult<ModelReadyResponse> {
         let ModelReadyRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.0.gateway.models();
-        // Clients ask this of models that are still to come: that is no error.
-        let found = find(&models, &name, named(&version));
+        // Clients poll models that do not exist yet, so an unknown model is not an error.
+        let found = find(&models, &name, non_empty(&version));
         let ready = found.is_ok_and(|model| self.0.gateway.is_ready(model));
         Ok(Response::new(ModelReadyResponse { ready }))
     }
 
-    async fn server_metadata(&self, _: Request<ServerMetadataRequest>) -> Answered<ServerMetadataResponse> {
+    async fn server_metadata(&self, _: Request<ServerMetadataRequest>) -> GrpcResult<ServerMetadataResponse> {
         Ok(Response::new(ServerMetadataResponse {
             name: "lineside".to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -109,66 +108,70 @@ impl GrpcInferenceService for Inference {
     async fn model_metadata(
         &self,
         request: Request<ModelMetadataRequest>,
-    ) -> Answered<ModelMetadataResponse> {
+    ) -> GrpcResult<ModelMetadataResponse> {
         let ModelMetadataRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        let model = find(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
         let metadata = ModelMetadata::of(model, &models).map_err(status::of_fault)?;
         Ok(Response::new(models::metadata(&metadata)))
     }
 
-    async fn model_infer(&self, request: Request<ModelInferRequest>) -> Answered<ModelInferResponse> {
+    async fn model_infer(&self, request: Request<ModelInferRequest>) -> GrpcResult<ModelInferResponse> {
         self.0.infer(request.into_inner()).await
     }
 
-    type ModelStreamInferStream = Answers;
+    type ModelStreamInferStream = ResponseStream;
 
-    async fn model_stream_infer(&self, request: Request<Streaming<ModelInferRequest>>) -> Answered<Answers> {
+    async fn model_stream_infer(
+        &self,
+        request: Request<Streaming<ModelInferRequest>>,
+    ) -> GrpcResult<ResponseStream> {
         let (metadata, _, requests) = request.into_parts();
         Ok(Response::new(stream::open(Arc::clone(&self.0), metadata.into_headers(), requests)))
     }
 
-    async fn model_config(&self, request: Request<ModelConfigRequest>) -> Answered<ModelConfigResponse> {
+    async fn model_config(&self, request: Request<ModelConfigRequest>) -> GrpcResult<ModelConfigResponse> {
         let ModelConfigRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        let model = find(&models, &name, non_empty(&version)).map_err(status::of_fault)?;
         Ok(Response::new(ModelConfigResponse { config: Some(models::config(ModelConfig::of(model))) }))
     }
 
     async fn model_statistics(
         &self,
         request: Request<ModelStatisticsRequest>,
-    ) -> Answered<ModelStatisticsResponse> {
+    ) -> GrpcResult<ModelStatisticsResponse> {
         let state = &self.0;
         let ModelStatisticsRequest { name, version } = request.into_inner();
-        let asked = (!name.is_empty()).then_some(name.as_str());
-        state.may(Permission::Statistics, asked)?;
+        let requested = (!name.is_empty()).then_some(name.as_str());
+        state.may(Permission::Statistics, requested)?;
         let mut params = StatisticsParams::default();
-        if let Some(name) = asked {
-            find(&state.cluster().models(), name, named(&version)).map_err(status::of_fault)?;
+        if let Some(name) = requested {
+            find(&state.cluster().models(), name, non_empty(&version)).map_err(status::of_fault)?;
             let (model, version) = request::target(name, &version).map_err(status::of_fault)?;
             params = StatisticsParams { model: Some(model), version };
         }
         let _permit = state.shared().capacity.enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.deadline();
-        let counted = in_time(deadline, state.cluster().statistics(params, deadline)).await;
-        let counted = counted.map_err(status::of_fault)?;
-        let is_seen = |model: &ModelStatistics| state.may(Permission::Statistics, Some(&model.name)).is_ok();
-        let model_stats = counted.models.into_iter().map(models::statistics).filter(is_seen).collect();
+        let stats = in_time(deadline, state.cluster().statistics(params, deadline)).await;
+        let stats = stats.map_err(status::of_fault)?;
+        let is_visible =
+            |model: &ModelStatistics| state.may(Permission::Statistics, Some(&model.name)).is_ok();
+        let model_stats = stats.models.into_iter().map(models::statistics).filter(is_visible).collect();
         Ok(Response::new(ModelStatisticsResponse { model_stats }))
     }
 
     async fn repository_index(
         &self,
         request: Request<RepositoryIndexRequest>,
-    ) -> Answered<RepositoryIndexResponse> {
+    ) -> GrpcResult<RepositoryIndexResponse> {
         let state = &self.0;
         let models = self.0.gateway.models();
         state.may(Permission::Models, None)?;
-        let is_seen = |row: &IndexRow<'_>| state.may(Permission::Models, Some(row.name)).is_ok();
-        let rows = rest::index(&models, request.get_ref().ready).filter(is_seen);
+        let is_visible = |row: &IndexRow<'_>| state.may(Permission::Models, Some(row.name)).is_ok();
+        let rows = rest::index(&models, request.get_ref().ready).filter(is_visible);
         let models = rows.map(|row| models::index_row(&row)).collect();
         Ok(Response::new(RepositoryIndexResponse { models }))
     }
@@ -176,7 +179,7 @@ impl GrpcInferenceService for Inference {
     async fn repository_model_load(
         &self,
         request: Request<RepositoryModelLoadRequest>,
-    ) -> Answered<RepositoryModelLoadResponse> {
+    ) -> GrpcResult<RepositoryModelLoadResponse> {
         let RepositoryModelLoadRequest { model_name, parameters, .. } = request.into_inner();
         if let Some(name) = parameters.keys().next() {
             let text = "settings and files come from the nodes' repositories: a load takes no parameters";
@@ -189,8 +192,8 @@ impl GrpcInferenceService for Inference {
     async fn repository_model_unload(
         &self,
         request: Request<RepositoryModelUnloadRequest>,
-    ) -> Answered<RepositoryModelUnloadResponse> {
-        // No model depends on another here, so `unload_dependents` has nothing to say.
+    ) -> GrpcResult<RepositoryModelUnloadResponse> {
+        // `unload_dependents` is ignored: only the named model is unloaded.
         self.change(Change::Unload, &request.get_ref().model_name).await?;
         Ok(Response::new(RepositoryModelUnloadResponse {}))
     }
@@ -198,10 +201,10 @@ impl GrpcInferenceService for Inference {
     async fn system_shared_memory_status(
         &self,
         request: Request<SystemSharedMemoryStatusRequest>,
-    ) -> Answered<SystemSharedMemoryStatusResponse> {
+    ) -> GrpcResult<SystemSharedMemoryStatusResponse> {
         let SystemSharedMemoryStatusRequest { name } = request.into_inner();
-        let regions = self.regions()?.status(named(&name)).map_err(status::of_fault)?;
-        let told = |RegionStatus { name, key, offset, byte_size }| {
+        let regions = self.regions()?.status(non_empty(&name)).map_err(status::of_fault)?;
+        let to_entry = |RegionStatus { name, key, offset, byte_size }| {
             let region = system_shared_memory_status_response::RegionStatus {
                 name: name.clone(),
                 key,
@@ -210,14 +213,14 @@ impl GrpcInferenceService for Inference {
             };
             (name, region)
         };
-        let regions = regions.into_iter().map(told).collect();
+        let regions = regions.into_iter().map(to_entry).collect();
         Ok(Response::new(SystemSharedMemoryStatusResponse { regions }))
     }
 
     async fn system_shared_memory_register(
         &self,
         request: Request<SystemSharedMemoryRegisterRequest>,
-    ) -> Answered<SystemSharedMemoryRegisterResponse> {
+    ) -> GrpcResult<SystemSharedMemoryRegisterResponse> {
         let SystemSharedMemoryRegisterRequest { name, key, offset, byte_size } = request.into_inner();
         let registration = Registration { key, offset, byte_size };
         self.regions()?.register(&name, &registration).map_err(status::of_fault)?;
@@ -227,39 +230,39 @@ impl GrpcInferenceService for Inference {
     async fn system_shared_memory_unregister(
         &self,
         request: Request<SystemSharedMemoryUnregisterRequest>,
-    ) -> Answered<SystemSharedMemoryUnregisterResponse> {
-        self.regions()?.unregister(named(&request.into_inner().name));
+    ) -> GrpcResult<SystemSharedMemoryUnregisterResponse> {
+        self.regions()?.unregister(non_empty(&request.into_inner().name));
         Ok(Response::new(SystemSharedMemoryUnregisterResponse {}))
     }
 
     async fn cuda_shared_memory_status(
         &self,
         _: Request<CudaSharedMemoryStatusRequest>,
-    ) -> Answered<CudaSharedMemoryStatusResponse> {
+    ) -> GrpcResult<CudaSharedMemoryStatusResponse> {
         not_served(NO_CUDA_MEMORY)
     }
 
     async fn cuda_shared_memory_register(
         &self,
         _: Request<CudaSharedMemoryRegisterRequest>,
-    ) -> Answered<CudaSharedMemoryRegisterResponse> {
+    ) -> GrpcResult<CudaSharedMemoryRegisterResponse> {
         not_served(NO_CUDA_MEMORY)
     }
 
     async fn cuda_shared_memory_unregister(
         &self,
         _: Request<CudaSharedMemoryUnregisterRequest>,
-    ) -> Answered<CudaSharedMemoryUnregisterResponse> {
+    ) -> GrpcResult<CudaSharedMemoryUnregisterResponse> {
         not_served(NO_CUDA_MEMORY)
     }
 
-    async fn trace_setting(&self, _: Request<TraceSettingRequest>) -> Answered<TraceSettingResponse> {
+    async fn trace_setting(&self, _: Request<TraceSettingRequest>) -> GrpcResult<TraceSettingResponse> {
         not_served(
             "traces have no settings: send a W3C `traceparent` with a call, and it goes on to the node",
         )
     }
 
-    async fn log_settings(&self, request: Request<LogSettingsRequest>) -> Answered<LogSettingsResponse> {
+    async fn log_settings(&self, request: Request<LogSettingsRequest>) -> GrpcResult<LogSettingsResponse> {
         let state = &self.0;
         let LogSettingsRequest { settings } = request.into_inner();
         let Some(control) = state.cluster().log() else {

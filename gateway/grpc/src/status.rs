@@ -1,4 +1,4 @@
-//! Faults in gRPC's words. The only place that knows both tables.
+//! Maps faults to gRPC statuses. No other module knows both sets of codes.
 
 use http::HeaderMap;
 use lineside_gateway_core::{
@@ -16,16 +16,16 @@ use tonic::{
 
 /// The fault's stable name.
 const CODE: &str = "x-lineside-code";
-/// Whether the work of a refused call was done.
+/// Whether a failed call was executed.
 const EXECUTED: &str = "x-lineside-executed";
-/// The node that worked on the call last.
+/// The node of the call's last attempt.
 const NODE: &str = "x-lineside-node";
-/// Tries made.
+/// The number of attempts.
 const ATTEMPTS: &str = "x-lineside-attempts";
-/// Whole seconds until another try makes sense.
+/// The delay before a retry, in whole seconds.
 const RETRY_AFTER: &str = "retry-after";
 
-/// The code for a fault. Without a catch-all, so that a new fault stops at the compiler.
+/// Maps a fault code to a gRPC code. There is no wildcard arm, so that an unmapped fault fails to compile.
 const fn code(code: FaultCode) -> Code {
     match code {
         FaultCode::ParseError
@@ -39,7 +39,7 @@ const fn code(code: FaultCode) -> Code {
         // gRPC's own choice for messages that are too large.
         FaultCode::LimitExceeded | FaultCode::RateLimited => Code::ResourceExhausted,
         FaultCode::Internal | FaultCode::InferenceFailed => Code::Internal,
-        // The work may have been done: not the code after which clients repeat without thinking.
+        // The call may have run, so avoid `Unavailable`, which clients retry automatically.
         FaultCode::Lost => Code::Unknown,
         FaultCode::ModelUnavailable | FaultCode::Busy | FaultCode::Draining | FaultCode::Unreachable => {
             Code::Unavailable
@@ -49,9 +49,9 @@ const fn code(code: FaultCode) -> Code {
     }
 }
 
-/// The status that tells a client of this fault.
+/// Converts a fault to a status.
 pub(super) fn of_fault(mut fault: Fault) -> Status {
-    // It travels in a header, whose length clients limit.
+    // The message is sent in a header, whose length clients limit.
     fault.message.truncate(fault.message.floor_char_boundary(FAULT_MESSAGE_BYTES_MAX));
     let code = match (code(fault.code), fault.executed) {
         (Code::Unavailable, Executed::Yes | Executed::Maybe) => Code::Unknown,
@@ -61,7 +61,7 @@ pub(super) fn of_fault(mut fault: Fault) -> Status {
     let metadata = status.metadata_mut();
     metadata.insert(CODE, MetadataValue::from_static(fault.code.name()));
     metadata.insert(EXECUTED, executed(fault.executed));
-    // "Unavailable" always says when: clients without the hint tend to come back at once.
+    // `Unavailable` always carries a delay, since clients otherwise tend to retry at once.
     let unhinted = (code == Code::Unavailable).then_some(1);
     let hinted = fault.retry_after_ms.map(|ms| whole_seconds(std::time::Duration::from_millis(ms)));
     if let Some(seconds) = hinted.or(unhinted) {
@@ -83,7 +83,7 @@ pub(super) fn of_inference(error: InferenceError) -> Status {
     status
 }
 
-/// The status for what the gateway refuses by itself, before anything was run.
+/// The status for a call that the gateway rejects before running anything.
 pub(super) fn of_rejection(rejection: &Rejection) -> Status {
     let code = match rejection.status.as_u16() {
         401 => Code::Unauthenticated,
@@ -106,15 +106,15 @@ pub(super) fn of_rejection(rejection: &Rejection) -> Status {
 }
 
 /// The status for a change that some nodes did not make.
-pub(super) fn of_change(error: &str, fate: Executed) -> Status {
+pub(super) fn of_change(error: &str, was_executed: Executed) -> Status {
     let mut status = Status::failed_precondition(error);
     status.metadata_mut().insert(CODE, MetadataValue::from_static("CHANGE_FAILED"));
-    status.metadata_mut().insert(EXECUTED, executed(fate));
+    status.metadata_mut().insert(EXECUTED, executed(was_executed));
     status
 }
 
-/// Names who did the work, and how many attempts it took.
-pub(super) fn worked(metadata: &mut MetadataMap, flight: &Flight) {
+/// Adds the node, the number of attempts and the source of an inference to the response metadata.
+pub(super) fn add_flight(metadata: &mut MetadataMap, flight: &Flight) {
     if let Some(node) = flight.node {
         metadata.insert(NODE, digits(node));
     }
@@ -129,7 +129,7 @@ fn digits(node: NodeId) -> MetadataValue<Ascii> {
     MetadataValue::try_from(digits.as_bytes()).expect("hexadecimal digits are legal")
 }
 
-/// The stable name and the fate of a refused call, as a status says them.
+/// Returns a status's fault name, execution state and retry delay as response parameters.
 pub(super) fn details(status: &Status) -> impl Iterator<Item = (&'static str, String)> {
     let value = |name| status.metadata().get(name)?.to_str().ok().map(str::to_owned);
     [
@@ -153,16 +153,16 @@ fn executed(executed: Executed) -> MetadataValue<Ascii> {
     MetadataValue::from_static(name(executed))
 }
 
-/// What became of a call that was refused so, in the words of HTTP.
-pub(super) fn ended(status: &Status) -> RequestOutcome<'_> {
+/// Converts an error status to an outcome for the request log, which uses HTTP status codes.
+pub(super) fn outcome(status: &Status) -> RequestOutcome<'_> {
     let name = status.metadata().get(CODE).and_then(|name| name.to_str().ok());
     let code = FaultCode::ALL.iter().map(|code| code.name()).find(|code| Some(*code) == name);
     let response: http::Response<()> = status.clone().into_http();
-    RequestOutcome { status: counted(response.headers()), code, message: Some(status.message()) }
+    RequestOutcome { status: http_status(response.headers()), code, message: Some(status.message()) }
 }
 
-/// The HTTP status under which a call is counted that ended with these headers or trailers.
-pub(super) fn counted(trailers: &HeaderMap) -> u16 {
+/// Returns the HTTP status under which metrics count a call with these headers or trailers.
+pub(super) fn http_status(trailers: &HeaderMap) -> u16 {
     let text = |name: &str| trailers.get(name).and_then(|value| value.to_str().ok());
     let named = text(CODE).and_then(|name| FaultCode::ALL.iter().find(|code| code.name() == name));
     let status = text("grpc-status").and_then(|code| code.parse().ok()).map_or(Code::Unknown, Code::from_i32);
@@ -173,7 +173,7 @@ pub(super) fn counted(trailers: &HeaderMap) -> u16 {
         (Code::Unauthenticated, _) => 401,
         (Code::PermissionDenied, _) => 403,
         (Code::NotFound, _) => 404,
-        // What names no fault of ours is a message that grew too large while it was unpacked.
+        // Without a fault name, this means that a message exceeded the size limit during decompression.
         (Code::ResourceExhausted, _) => 413,
         (Code::Cancelled, _) => CLIENT_GONE,
         (Code::Unimplemented, _) => 501,
@@ -207,10 +207,10 @@ mod tests {
     fn a_call_is_counted_as_its_fault_is_over_http() {
         for code in FaultCode::ALL {
             let response: http::Response<()> = of_fault(Fault::new(*code, "so it is")).into_http();
-            assert_eq!(counted(response.headers()), errors::status(*code).as_u16(), "{code}");
+            assert_eq!(http_status(response.headers()), errors::status(*code).as_u16(), "{code}");
         }
         let response: http::Response<()> = Status::unauthenticated("a key is needed").into_http();
-        assert_eq!(counted(response.headers()), 401);
+        assert_eq!(http_status(response.headers()), 401);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! `ModelStreamInfer`: inferences on one stream, side by side, answered in the order of their requests. A text has a message
-//! for each token.
+//! `ModelStreamInfer`: runs a stream's inferences concurrently, and responds in request order. A text generation sends
+//! one message per token.
 //!
-//! Those of one sequence run one after the other, in that order, too: Triton's clients send them without waiting for
-//! the answers, and each needs the state that the one before leaves.
+//! The requests of one sequence also *run* in order: Triton's clients pipeline them, and each needs the state that the
+//! previous one leaves.
 //!
-//! A task of its own drives each stream, so that what runs goes on while the client does not read; dropping the answers
-//! ends it and cancels what it asked of the cluster.
+//! A separate task drives each stream, so that inferences progress while the client is not reading. Dropping the
+//! response stream aborts that task and cancels its calls.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -37,219 +37,219 @@ use crate::{
     status,
 };
 
-/// Inferences of one stream that run or wait to be read, at most: enough to keep a few nodes busy over a LAN's round
-/// trip, few enough that a client which does not read holds little. Further requests stay with the client.
+/// The maximum number of running or unread inferences per stream, beyond which requests are not read.
+///
+/// It keeps a few nodes busy over a LAN's round trip, yet a client that stops reading holds little memory.
 const IN_FLIGHT_MAX: usize = 16;
 
-/// Messages of one text that wait for their turn. Beyond, its node waits.
-const PARTS_MAX: usize = 16;
+/// The number of messages buffered per generation before its node gets backpressure.
+const CHUNKS_MAX: usize = 16;
 
-/// Answers that wait in the channel; all others wait under [`IN_FLIGHT_MAX`].
-const HANDED_OVER_MAX: usize = 1;
+/// The capacity of the response channel. All other responses count against [`IN_FLIGHT_MAX`].
+const CHANNEL_CAPACITY: usize = 1;
 
-/// Longest silence of a client between two requests: a part may take its time, a client that went away without a word
-/// must not stay for ever.
-pub(super) const QUIET_MAX: Duration = Duration::from_secs(60 * 60);
+/// The idle timeout between requests. The next part may be long in coming, but a dead client must not hold the stream
+/// forever.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Asks for errors that end the stream with a status, in the place of messages that name an error.
-const ERRORS_END: &str = "triton_grpc_error";
+/// The header that makes an error end the stream with a status, instead of being sent as a message.
+const END_ON_ERROR: &str = "triton_grpc_error";
 
-/// An answer, and the room of its tensors.
+/// A response, with the memory reserved for its tensors.
 type StreamItem = (Result<ModelStreamInferResponse, Status>, Option<Reservation>);
 
-/// Whose order is kept: a model's name and a sequence's id, as the client wrote them.
+/// The key of a sequence: the model name and sequence id, as the client sent them.
 type Sequence = (String, String);
 
-/// When a request of a sequence may run.
+/// Orders the requests of a sequence.
 struct Turn {
-    /// Ends with the request before.
-    before: Option<oneshot::Receiver<Infallible>>,
-    /// Ends with this one, for the next.
+    /// Closes when the previous request completes.
+    previous: Option<oneshot::Receiver<Infallible>>,
+    /// Dropped when this request completes, which releases the next one.
     _own: Option<oneshot::Sender<Infallible>>,
 }
 
-/// The answers of one stream.
-pub(super) struct Answers {
-    answers: mpsc::Receiver<StreamItem>,
+/// The responses of one stream.
+pub(super) struct ResponseStream {
+    responses: mpsc::Receiver<StreamItem>,
     /// How the stream ended; set before the channel closes.
     end: Arc<OnceLock<Result<(), Status>>>,
     is_over: bool,
-    /// Of the answer that is being written.
+    /// The reservation of the response that is being written.
     _writing: Option<Reservation>,
     _driver: JoinSet<()>,
 }
 
-impl Stream for Answers {
+impl Stream for ResponseStream {
     type Item = Result<ModelStreamInferResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_over {
             return Poll::Ready(None);
         }
-        if let Some((answer, room)) = ready!(self.answers.poll_recv(cx)) {
-            self._writing = room;
-            return Poll::Ready(Some(answer));
+        if let Some((response, reservation)) = ready!(self.responses.poll_recv(cx)) {
+            self._writing = reservation;
+            return Poll::Ready(Some(response));
         }
         self.is_over = true;
         match self.end.get() {
             Some(Ok(())) => Poll::Ready(None),
             Some(Err(status)) => Poll::Ready(Some(Err(status.clone()))),
             // The driver has panicked.
-            None => Poll::Ready(Some(Err(defect()))),
+            None => Poll::Ready(Some(Err(internal_error()))),
         }
     }
 }
 
-fn defect() -> Status {
+fn internal_error() -> Status {
     let text = "the stream ended with an internal error; see the gateway's log";
     status::of_fault(Fault::new(FaultCode::Internal, text))
 }
 
-/// Answers what comes on a stream.
+/// Spawns the driver of a stream, and returns its responses.
 pub(super) fn open(
     state: Arc<CallState>,
     headers: HeaderMap,
     requests: Streaming<ModelInferRequest>,
-) -> Answers {
-    let (sender, answers) = mpsc::channel(HANDED_OVER_MAX);
+) -> ResponseStream {
+    let (sender, responses) = mpsc::channel(CHANNEL_CAPACITY);
     let end = Arc::new(OnceLock::new());
-    let errors_end = headers.get(ERRORS_END).is_some_and(|value| value.as_bytes() == b"true");
+    let end_on_error = headers.get(END_ON_ERROR).is_some_and(|value| value.as_bytes() == b"true");
     let driver = Driver {
         state,
         headers,
-        errors_end,
+        end_on_error,
         requests,
         is_open: true,
         running: JoinSet::new(),
-        begun: 0,
+        started: 0,
         sent: 0,
         sequences: HashMap::new(),
         ready: BTreeMap::new(),
-        parts: BTreeMap::new(),
-        part: None,
+        chunks: BTreeMap::new(),
+        chunk: None,
         end: Ok(()),
     };
     let mut driving = JoinSet::new();
-    let told = Arc::clone(&end);
+    let driver_end = Arc::clone(&end);
     driving.spawn(async move {
         let outcome = driver.run(&sender).await;
-        drop(told.set(outcome));
+        drop(driver_end.set(outcome));
         drop(sender);
     });
-    Answers { answers, end, is_over: false, _writing: None, _driver: driving }
+    ResponseStream { responses, end, is_over: false, _writing: None, _driver: driving }
 }
 
 struct Driver {
     state: Arc<CallState>,
     headers: HeaderMap,
-    errors_end: bool,
+    end_on_error: bool,
     requests: Streaming<ModelInferRequest>,
-    /// Whether requests are still taken.
+    /// Whether requests are still accepted.
     is_open: bool,
     running: JoinSet<(u64, StreamItem)>,
-    /// Requests that were taken, and answers that were handed over: both are numbers of the next one.
-    begun: u64,
+    /// The counts of requests started and responses sent, which are also the numbers of the next ones.
+    started: u64,
     sent: u64,
-    /// The newest request of each sequence that has one running: its number, and what ends with it. At most as many as
-    /// run.
+    /// The number and completion signal of each active sequence's newest request. Bounded by the running requests.
     sequences: HashMap<Sequence, (u64, oneshot::Receiver<Infallible>)>,
-    /// Answers whose turn has not come, or that nobody has taken yet.
+    /// Completed responses that wait for an earlier one or for channel capacity.
     ready: BTreeMap<u64, StreamItem>,
-    /// What comes of texts before their last message, by the number of the request.
-    parts: BTreeMap<u64, mpsc::Receiver<StreamItem>>,
-    /// The next of these messages.
-    part: Option<StreamItem>,
-    /// How the stream ends when everything is answered.
+    /// The non-final messages of each generation, by request number.
+    chunks: BTreeMap<u64, mpsc::Receiver<StreamItem>>,
+    /// The next chunk to send.
+    chunk: Option<StreamItem>,
+    /// The stream's final status, once all responses are sent.
     end: Result<(), Status>,
 }
 
-/// Everything that wakes a stream.
+/// An event that wakes the driver.
 enum Event<'a> {
-    /// A request, the end of all requests, or the reason why no more can be read.
+    /// A request, the end of the request stream, or a read error.
     Request(Result<Option<ModelInferRequest>, Status>),
-    /// An inference is answered.
-    Answered(Result<(u64, StreamItem), JoinError>),
-    /// A message of the text whose turn it is; `None` when only its last one comes.
-    Part(Option<StreamItem>),
-    /// The next answer can be handed over; an error when nobody wants it any more.
-    Wanted(Result<mpsc::Permit<'a, StreamItem>, mpsc::error::SendError<()>>),
-    /// The next answer was left unread for too long.
-    Unread,
-    /// The client's time for the stream is over.
-    Late,
-    /// The gateway leaves.
-    Leave,
+    /// An inference completed.
+    Completed(Result<(u64, StreamItem), JoinError>),
+    /// A message of the generation at the head of the queue, or `None` if only its final message remains.
+    Chunk(Option<StreamItem>),
+    /// The response channel has capacity, or has closed.
+    Writable(Result<mpsc::Permit<'a, StreamItem>, mpsc::error::SendError<()>>),
+    /// The client left the next response unread for too long.
+    WriteTimeout,
+    /// The stream's deadline has passed.
+    DeadlineExceeded,
+    /// The gateway is shutting down.
+    Shutdown,
 }
 
 impl Driver {
-    /// Runs to the end of the stream, and gives it.
-    async fn run(mut self, answers: &mpsc::Sender<StreamItem>) -> Result<(), Status> {
+    /// Runs the stream to completion, and returns its final status.
+    async fn run(mut self, responses: &mpsc::Sender<StreamItem>) -> Result<(), Status> {
         let leaving = self.state.gateway.leaving.clone();
         let notice = self.state.shared().config().notice;
-        let leave = async {
+        let shutdown = async {
             leaving.cancelled().await;
             tokio::time::sleep(notice).await;
         };
-        let mut leave = std::pin::pin!(leave);
-        let latest = self.state.end();
+        let mut shutdown = std::pin::pin!(shutdown);
+        let deadline = self.state.stream_deadline();
         let unread_max = self.state.shared().config().write_idle_max;
         let mut unread_until = None;
-        while self.is_open || self.sent < self.begun {
-            let is_text = self.parts.contains_key(&self.sent);
-            let is_ready = self.part.is_some() || (!is_text && self.ready.contains_key(&self.sent));
+        while self.is_open || self.sent < self.started {
+            let is_text = self.chunks.contains_key(&self.sent);
+            let is_ready = self.chunk.is_some() || (!is_text && self.ready.contains_key(&self.sent));
             let until = if is_ready {
                 *unread_until.get_or_insert_with(|| Instant::now() + unread_max)
             } else {
                 Instant::now()
             };
             let event = tokio::select! {
-                request = self.requests.message(), if self.is_open && self.has_room() => Event::Request(request),
-                Some(answered) = self.running.join_next() => Event::Answered(answered),
-                part = next_part(&mut self.parts, self.sent), if is_text && self.part.is_none() => Event::Part(part),
-                permit = answers.reserve(), if is_ready => Event::Wanted(permit),
-                () = sleep_until(until), if is_ready => Event::Unread,
-                () = sleep_until(latest.unwrap_or(until)), if latest.is_some() => Event::Late,
-                () = leave.as_mut(), if self.is_open => Event::Leave,
+                request = self.requests.message(), if self.is_open && self.has_capacity() => Event::Request(request),
+                Some(outcome) = self.running.join_next() => Event::Completed(outcome),
+                chunk = next_chunk(&mut self.chunks, self.sent), if is_text && self.chunk.is_none() => Event::Chunk(chunk),
+                permit = responses.reserve(), if is_ready => Event::Writable(permit),
+                () = sleep_until(until), if is_ready => Event::WriteTimeout,
+                () = sleep_until(deadline.unwrap_or(until)), if deadline.is_some() => Event::DeadlineExceeded,
+                () = shutdown.as_mut(), if self.is_open => Event::Shutdown,
             };
             match event {
-                Event::Request(Ok(Some(request))) => self.begin(request, latest),
+                Event::Request(Ok(Some(request))) => self.begin(request, deadline),
                 Event::Request(Ok(None)) => self.is_open = false,
                 Event::Request(Err(status)) => self.close(status),
-                Event::Answered(Ok((number, answer))) => {
+                Event::Completed(Ok((number, response))) => {
                     self.sequences.retain(|_, (newest, _)| *newest != number);
-                    self.ready.insert(number, answer);
+                    self.ready.insert(number, response);
                 }
-                Event::Answered(Err(_)) => return Err(defect()),
-                Event::Part(Some(part)) => self.part = Some(part),
-                Event::Part(None) => drop(self.parts.remove(&self.sent)),
-                Event::Wanted(permit) => {
+                Event::Completed(Err(_)) => return Err(internal_error()),
+                Event::Chunk(Some(chunk)) => self.chunk = Some(chunk),
+                Event::Chunk(None) => drop(self.chunks.remove(&self.sent)),
+                Event::Writable(permit) => {
                     let Ok(permit) = permit else { return Ok(()) };
-                    if let Some((answer, room)) = self.part.take() {
+                    if let Some((response, reservation)) = self.chunk.take() {
                         unread_until = None;
-                        permit.send((answer, room));
+                        permit.send((response, reservation));
                         continue;
                     }
-                    let Some((answer, room)) = self.ready.remove(&self.sent) else { continue };
+                    let Some((response, reservation)) = self.ready.remove(&self.sent) else { continue };
                     unread_until = None;
                     self.sent += 1;
-                    match answer {
-                        Ok(answer) => permit.send((Ok(answer), room)),
+                    match response {
+                        Ok(response) => permit.send((Ok(response), reservation)),
                         Err(status) => return Err(status),
                     }
                 }
-                Event::Unread => {
-                    return Err(refused(
+                Event::WriteTimeout => {
+                    return Err(error_status(
                         FaultCode::Cancelled,
                         "the client does not read the stream's responses",
                     ));
                 }
-                Event::Late => {
+                Event::DeadlineExceeded => {
                     let text =
                         "the stream timed out; the timeout is set by grpc-timeout or X-Request-Timeout-Ms";
-                    return Err(refused(FaultCode::DeadlineExceededRunning, text));
+                    return Err(error_status(FaultCode::DeadlineExceededRunning, text));
                 }
-                Event::Leave => {
-                    self.close(refused(
+                Event::Shutdown => {
+                    self.close(error_status(
                         FaultCode::Draining,
                         "this gateway is shutting down: try another gateway",
                     ));
@@ -259,72 +259,72 @@ impl Driver {
         self.end
     }
 
-    fn has_room(&self) -> bool {
-        self.begun - self.sent < IN_FLIGHT_MAX as u64
+    fn has_capacity(&self) -> bool {
+        self.started - self.sent < IN_FLIGHT_MAX as u64
     }
 
-    /// Takes no further request; what was begun is still answered.
+    /// Stops accepting requests. Those in flight still get their responses.
     fn close(&mut self, status: Status) {
         (self.is_open, self.end) = (false, Err(status));
     }
 
-    /// The turn of the request with this number.
+    /// Queues a request behind the previous one of its sequence, if it has one.
     fn turn(&mut self, request: &ModelInferRequest, number: u64) -> Turn {
-        let Some(sequence) = sequence(request) else { return Turn { before: None, _own: None } };
+        let Some(sequence) = sequence(request) else { return Turn { previous: None, _own: None } };
         let (own, ended) = oneshot::channel();
-        let before = self.sequences.insert(sequence, (number, ended));
-        Turn { before: before.map(|(_, ended)| ended), _own: Some(own) }
+        let previous = self.sequences.insert(sequence, (number, ended));
+        Turn { previous: previous.map(|(_, ended)| ended), _own: Some(own) }
     }
 
-    fn begin(&mut self, request: ModelInferRequest, latest: Option<Instant>) {
-        let number = self.begun;
-        self.begun += 1;
+    fn begin(&mut self, request: ModelInferRequest, deadline: Option<Instant>) {
+        let number = self.started;
+        self.started += 1;
         let mut turn = self.turn(&request, number);
         let state = Arc::clone(&self.state);
-        let errors_end = self.errors_end;
-        // Repeated in an error.
-        let whose = ModelInferResponse {
+        let end_on_error = self.end_on_error;
+        // Identifies the request in an error response.
+        let template = ModelInferResponse {
             model_name: shown_name(&request.model_name),
             model_version: request.model_version.chars().take(32).collect(),
             id: request::id(&request.id).unwrap_or_default().to_owned(),
             ..ModelInferResponse::default()
         };
-        let parts = self.state.is_for_text(&request).then(|| {
-            let (parts, coming) = mpsc::channel(PARTS_MAX);
-            self.parts.insert(number, coming);
-            parts
+        let chunks = self.state.is_for_text(&request).then(|| {
+            let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
+            self.chunks.insert(number, receiver);
+            chunks
         });
-        let taken = self.state.held.take().map_err(status::of_fault);
+        let taken = self.state.call_memory.take().map_err(status::of_fault);
         let caller = self.state.caller(&self.headers);
         let arrived = Instant::now();
         self.running.spawn(async move {
-            if let Some(before) = turn.before.take() {
-                // It sends nothing: it ends.
-                let Err(_) = before.await;
+            if let Some(previous) = turn.previous.take() {
+                // The sender signals by being dropped.
+                let Err(_) = previous.await;
             }
-            let answered = async {
-                let (room, bytes) = taken?;
+            let outcome = async {
+                let (reservation, bytes) = taken?;
                 let caller = caller?;
-                let message = Message { request, room, bytes, arrived };
-                if let Some(parts) = parts {
-                    let text = state.generate(message, &caller, u32::from(number > 0), latest).await?;
-                    return Ok((Ok(answer_of(stream_text(text, &parts).await?)), None));
+                let message = Message { request, reservation, bytes, arrived };
+                if let Some(chunks) = chunks {
+                    let text = state.generate(message, &caller, u32::from(number > 0), deadline).await?;
+                    return Ok((Ok(stream_response(stream_text(text, &chunks).await?)), None));
                 }
-                // The stream has paid for its first inference at the gateway.
-                state.run(message, &caller, u32::from(number > 0), latest).await.map(succeeded)
+                // Admission has already charged for the stream's first inference.
+                state.run(message, &caller, u32::from(number > 0), deadline).await.map(succeeded)
             };
-            let answer = match answered.await {
-                Ok(answer) => answer,
-                Err(status) if errors_end => (Err(status), None),
-                Err(status) => (Ok(failed(&status, whose)), None),
+            let response = match outcome.await {
+                Ok(response) => response,
+                Err(status) if end_on_error => (Err(status), None),
+                Err(status) => (Ok(failed(&status, template)), None),
             };
             drop(turn);
-            (number, answer)
+            (number, response)
         });
     }
 }
 
-/// Whose order a request must keep, where it has a sequence. One that is too long to be an id is refused later.
+/// Returns the sequence of a request, if it has one. An overlong id is rejected later.
 fn sequence(request: &ModelInferRequest) -> Option<Sequence> {
     let id = match request.parameters.get("sequence_id")?.parameter_choice.as_ref()? {
         ParameterChoice::Int64Param(0) | ParameterChoice::Uint64Param(0) => return None,
@@ -338,48 +338,51 @@ fn sequence(request: &ModelInferRequest) -> Option<Sequence> {
     Some((request.model_name.clone(), id))
 }
 
-fn refused(code: FaultCode, text: &str) -> Status {
+fn error_status(code: FaultCode, text: &str) -> Status {
     status::of_fault(Fault::new(code, text))
 }
 
-/// The next message of the text with this number, where there is one.
-async fn next_part(parts: &mut BTreeMap<u64, mpsc::Receiver<StreamItem>>, number: u64) -> Option<StreamItem> {
-    parts.get_mut(&number)?.recv().await
+/// Receives the next chunk of the generation with this request number.
+async fn next_chunk(
+    chunks: &mut BTreeMap<u64, mpsc::Receiver<StreamItem>>,
+    number: u64,
+) -> Option<StreamItem> {
+    chunks.get_mut(&number)?.recv().await
 }
 
-/// Hands a text over token by token, and gives its last message.
+/// Sends a generation token by token, and returns its final message.
 async fn stream_text(
     StreamedText { mut text, head }: StreamedText,
-    parts: &mpsc::Sender<StreamItem>,
+    chunks: &mpsc::Sender<StreamItem>,
 ) -> Result<ModelInferResponse, Status> {
     let mut last = String::new();
     while let Some(item) = text.next().await.map_err(status::of_fault)? {
         if item.end.is_some() {
             last = item.text;
         } else if !item.text.is_empty()
-            && parts.send((Ok(answer_of(head.message(&item.text, false))), None)).await.is_err()
+            && chunks.send((Ok(stream_response(head.message(&item.text, false))), None)).await.is_err()
         {
-            return Err(refused(FaultCode::Cancelled, "the stream is closed"));
+            return Err(error_status(FaultCode::Cancelled, "the stream is closed"));
         }
     }
     Ok(head.message(&last, true))
 }
 
-fn answer_of(response: ModelInferResponse) -> ModelStreamInferResponse {
+fn stream_response(response: ModelInferResponse) -> ModelStreamInferResponse {
     ModelStreamInferResponse { error_message: String::new(), infer_response: Some(response) }
 }
 
 fn succeeded(inferred: TensorResponse) -> StreamItem {
-    let TensorResponse { mut response, room, .. } = inferred;
-    // Every request has one answer. Clients that do not know how many there will be look for this.
+    let TensorResponse { mut response, reservation, .. } = inferred;
+    // Each request has one response. Clients that allow for several rely on this flag.
     response.parameters.insert("triton_final_response".to_owned(), parameter(Parameter::Bool(true)));
-    (Ok(answer_of(response)), Some(room))
+    (Ok(stream_response(response)), Some(reservation))
 }
 
-/// An error that leaves the stream open: in words, and for programs as parameters.
-fn failed(status: &Status, mut whose: ModelInferResponse) -> ModelStreamInferResponse {
+/// Builds an error response that leaves the stream open, with machine-readable details as parameters.
+fn failed(status: &Status, mut template: ModelInferResponse) -> ModelStreamInferResponse {
     for (name, value) in status::details(status) {
-        whose.parameters.insert(name.to_owned(), parameter(Parameter::Text(value)));
+        template.parameters.insert(name.to_owned(), parameter(Parameter::Text(value)));
     }
-    ModelStreamInferResponse { error_message: status.message().to_owned(), infer_response: Some(whose) }
+    ModelStreamInferResponse { error_message: status.message().to_owned(), infer_response: Some(template) }
 }

@@ -1,4 +1,4 @@
-//! Requests as clients write them, right and wrong.
+//! Tests of decoding valid and invalid requests.
 
 use proptest::prelude::*;
 
@@ -29,9 +29,9 @@ fn flat(decoded: DecodedRequest) -> Vec<u8> {
     decoded.payload.into_chunks().concat()
 }
 
-fn refused(request: ModelInferRequest, words: &str) {
-    let fault = read(request, &NONE).expect_err(words);
-    assert!(fault.message.contains(words), "{words:?} is not in {:?}", fault.message);
+fn assert_rejected(request: ModelInferRequest, expected: &str) {
+    let fault = read(request, &NONE).expect_err(expected);
+    assert!(fault.message.contains(expected), "{expected:?} is not in {:?}", fault.message);
 }
 
 #[test]
@@ -40,10 +40,10 @@ fn raw_contents_are_slices_of_the_message() {
     let contents = InferTensorContents::default;
     let inputs = vec![input("a", "FP32", &[1], contents()), input("b", "FP32", &[1], contents())];
     let decoded = read(request(inputs, vec![message.slice(..4), message.slice(4..)]), &NONE).unwrap();
-    assert_eq!((decoded.made, decoded.sliced), (0, 8));
+    assert_eq!((decoded.copied, decoded.sliced), (0, 8));
     let chunks = decoded.payload.into_chunks();
-    let places: Vec<_> = chunks.iter().map(|chunk| chunk.as_ptr()).collect();
-    assert!(places.contains(&message.as_ptr()) && places.contains(&message[4..].as_ptr()));
+    let pointers: Vec<_> = chunks.iter().map(|chunk| chunk.as_ptr()).collect();
+    assert!(pointers.contains(&message.as_ptr()) && pointers.contains(&message[4..].as_ptr()));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn small_integers_come_in_wider_fields_and_are_checked() {
         assert!(fault.message.contains(&format!("element 1 is {value}")), "{}", fault.message);
     }
     let uints = InferTensorContents { uint_contents: vec![256], ..Default::default() };
-    refused(request(vec![input("a", "UINT8", &[1], uints)], vec![]), "element 0 is 256");
+    assert_rejected(request(vec![input("a", "UINT8", &[1], uints)], vec![]), "element 0 is 256");
 }
 
 #[test]
@@ -68,18 +68,21 @@ fn every_mixture_of_forms_is_told_apart() {
     let raw = || vec![Bytes::from_static(&[1, 0, 0, 0])];
     let one = || input("a", "INT32", &[1], ints(&[1]));
     let none = |datatype: &str, shape: &[i64]| input("a", datatype, shape, InferTensorContents::default());
-    refused(request(vec![one()], raw()), "use one form for all inputs");
-    refused(
+    assert_rejected(request(vec![one()], raw()), "use one form for all inputs");
+    assert_rejected(
         request(vec![none("INT32", &[1]), input("b", "INT32", &[1], ints(&[1]))], raw()),
         "there are 2 inputs",
     );
-    refused(request(vec![], raw()), "there are 0 inputs");
-    refused(request(vec![none("INT32", &[1])], vec![]), "but int_contents has 0");
-    refused(request(vec![input("a", "FP32", &[1], ints(&[1]))], vec![]), "goes into fp32_contents");
+    assert_rejected(request(vec![], raw()), "there are 0 inputs");
+    assert_rejected(request(vec![none("INT32", &[1])], vec![]), "but int_contents has 0");
+    assert_rejected(request(vec![input("a", "FP32", &[1], ints(&[1]))], vec![]), "goes into fp32_contents");
     let both = InferTensorContents { fp32_contents: vec![1.0], ..ints(&[1]) };
-    refused(request(vec![input("a", "INT32", &[1], both)], vec![]), "fp32_contents is filled");
+    assert_rejected(request(vec![input("a", "INT32", &[1], both)], vec![]), "fp32_contents is filled");
     for half in ["FP16", "BF16"] {
-        refused(request(vec![input("a", half, &[1], ints(&[1]))], vec![]), "send it as raw_input_contents");
+        assert_rejected(
+            request(vec![input("a", half, &[1], ints(&[1]))], vec![]),
+            "send it as raw_input_contents",
+        );
         let decoded = read(request(vec![none(half, &[2])], raw()), &NONE).unwrap();
         assert_eq!(decoded.sliced, 4);
     }
@@ -91,31 +94,31 @@ fn wrong_inputs_are_refused_in_words() {
     let one = |name: &str, datatype: &str, shape: &[i64]| {
         request(vec![input(name, datatype, shape, ints(&[1]))], vec![])
     };
-    refused(one("a", "FLOAT", &[1]), "unknown datatype");
-    refused(one("a", "INT32", &[-1]), "negative dimension");
-    refused(one("a", "INT32", &[1 << 62, 4]), "too many elements");
-    refused(one("a", "INT32", &[1; 9]), "8 dimensions");
-    refused(one("", "INT32", &[1]), "name");
-    refused(one("a", "INT32", &[2]), "needs 2 elements");
+    assert_rejected(one("a", "FLOAT", &[1]), "unknown datatype");
+    assert_rejected(one("a", "INT32", &[-1]), "negative dimension");
+    assert_rejected(one("a", "INT32", &[1 << 62, 4]), "too many elements");
+    assert_rejected(one("a", "INT32", &[1; 9]), "8 dimensions");
+    assert_rejected(one("", "INT32", &[1]), "name");
+    assert_rejected(one("a", "INT32", &[2]), "needs 2 elements");
     let twice = vec![input("a", "INT32", &[1], ints(&[1])), input("a", "INT32", &[1], ints(&[1]))];
-    refused(request(twice, vec![]), "appears twice");
+    assert_rejected(request(twice, vec![]), "appears twice");
     let mut region = input("a", "INT32", &[1], ints(&[1]));
     region.parameters.insert("shared_memory_region".into(), parameter(Parameter::Text("r".into())));
-    refused(request(vec![region], vec![]), "shared memory");
+    assert_rejected(request(vec![region], vec![]), "shared memory");
     let none = input("a", "BOOL", &[1], InferTensorContents::default());
-    refused(request(vec![none], vec![Bytes::from_static(&[2])]), "BOOL");
+    assert_rejected(request(vec![none], vec![Bytes::from_static(&[2])]), "BOOL");
     for (name, version) in [("../add", ""), ("", ""), ("add", "one"), ("add", "-1")] {
         let model_version = version.to_owned();
-        let asked = ModelInferRequest { model_name: name.to_owned(), model_version, ..Default::default() };
-        refused(asked, "Request for unknown model");
+        let message = ModelInferRequest { model_name: name.to_owned(), model_version, ..Default::default() };
+        assert_rejected(message, "Request for unknown model");
     }
 }
 
 #[test]
 fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
-    let mut asked = request(vec![], vec![]);
+    let mut message = request(vec![], vec![]);
     let mut set =
-        |name: &str, value: Parameter| drop(asked.parameters.insert(name.to_owned(), parameter(value)));
+        |name: &str, value: Parameter| drop(message.parameters.insert(name.to_owned(), parameter(value)));
     set("timeout", Parameter::Integer(1_500));
     set("priority", Parameter::Unsigned(2));
     set("sequence_id", Parameter::Integer(7));
@@ -127,9 +130,9 @@ fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
             .into_iter()
             .collect(),
     };
-    asked.outputs =
+    message.outputs =
         vec![output("label", Some(Parameter::Integer(3))), output("all", Some(Parameter::Integer(0)))];
-    let decoded = read(asked.clone(), &NONE).unwrap();
+    let decoded = read(message.clone(), &NONE).unwrap();
     assert_eq!(decoded.scheduling().0, Some(Duration::from_micros(1_500)));
     assert_eq!(decoded.params.outputs, ["label", "all"]);
     assert_eq!(decoded.params.classification, BTreeMap::from([("label".to_owned(), 3)]));
@@ -137,13 +140,13 @@ fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
     assert_eq!((call.priority, call.session.as_deref()), (2, Some("7")));
     assert_eq!(call.params.parameters.get("shift"), Some(&Parameter::Text("night".to_owned())));
 
-    asked.outputs.push(output("label", None));
-    refused(asked.clone(), "requested twice");
-    asked.outputs = vec![output("label", Some(Parameter::Text("3".to_owned())))];
-    refused(asked.clone(), "whole number");
-    asked.outputs.clear();
-    asked.parameters.insert("unset".to_owned(), InferParameter::default());
-    assert_eq!(read(asked, &NONE).unwrap().params.parameters.get("unset"), None);
+    message.outputs.push(output("label", None));
+    assert_rejected(message.clone(), "requested twice");
+    message.outputs = vec![output("label", Some(Parameter::Text("3".to_owned())))];
+    assert_rejected(message.clone(), "whole number");
+    message.outputs.clear();
+    message.parameters.insert("unset".to_owned(), InferParameter::default());
+    assert_eq!(read(message, &NONE).unwrap().params.parameters.get("unset"), None);
 }
 
 proptest! {

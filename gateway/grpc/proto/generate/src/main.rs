@@ -1,7 +1,7 @@
-//! Makes `open_inference.bin`, the service's code and the tests' client out of `open_inference.proto`.
+//! Generates `open_inference.bin`, the server code and the test client from `open_inference.proto`, without `protoc`.
 //!
-//! No compiler but this one is needed. What it writes is committed, so that building Lineside needs neither it nor its
-//! dependencies; a test of the gateway fails when the two have drifted apart.
+//! The output is committed, so that building Lineside needs neither this tool nor its dependencies. A gateway test
+//! fails if the output is stale.
 
 use std::{error::Error, fs, path::Path};
 
@@ -9,10 +9,10 @@ use prost::Message as _;
 
 const SOURCE: &str = "open_inference.proto";
 
-/// What the server keeps of tensors: slices of the message that they came in.
+/// Generates all `bytes` fields as `Bytes`, so that tensors are slices of their message.
 const AS_BYTES: &str = ".";
 
-/// The decoder that measures messages before it makes them.
+/// The codec that checks a message's decoded size before decoding it.
 const CODEC: &str = "crate::codec::MeasuredCodec";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The module that names what was made, and out of which text.
+/// Returns the `mod.rs` that declares the generated code and the fingerprint of its source.
 fn index(fingerprint: u64) -> String {
     format!(
         "//! Made by `just grpc-code` out of `gateway/grpc/proto/{SOURCE}`: change that, and make it anew.\n\n\
@@ -53,7 +53,7 @@ fn index(fingerprint: u64) -> String {
     )
 }
 
-/// FNV-1a, 64 bits: tells two texts of ours apart, and needs no library on either side.
+/// Computes the 64-bit FNV-1a hash, which detects changes without a dependency here or in the test.
 fn fingerprint(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
