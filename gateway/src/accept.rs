@@ -1,4 +1,4 @@
-//! One shard's loop: takes connections, serves them, and at the end lets them finish.
+//! The accept loop of one shard: accepts and serves connections, and drains them at shutdown.
 
 mod connection;
 pub(crate) mod handover;
@@ -22,110 +22,108 @@ use self::{
 };
 use crate::conn_guard::plain_response;
 
-/// Connections beyond the limit that are told so, at one time; further ones are closed without a word.
-const TURNED_AWAY_MAX: usize = 64;
+/// The maximum number of excess connections that are sent a rejection concurrently. Further ones are closed silently.
+const REJECTIONS_MAX: usize = 64;
 
-/// How long such a one gets to read why.
-const TURNED_AWAY_FOR: Duration = Duration::from_secs(1);
+/// How long a rejected client has to read the response.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long such a one from this machine has to begin a health check, and to finish it.
-const PROBE_BEGINS_WITHIN: Duration = Duration::from_millis(500);
+/// How long an excess loopback connection has to start a health check, and to finish it.
+const PROBE_START_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The pause after the system had no socket to give: long enough for some to be closed.
+/// The backoff after a failed accept, long enough for some sockets to be closed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Everything that wakes a shard.
+/// An event that wakes the accept loop.
 enum Event {
-    /// A client connected, or the system says why none can.
+    /// A client connected, or accepting failed.
     Accepted(io::Result<(TcpStream, SocketAddr)>, Serves),
-    /// A connection is over.
-    RequestOutcome(Result<(), tokio::task::JoinError>),
-    /// Clients that were quiet can be forgotten.
-    Forget,
-    /// The order to leave came, and the notice of it is over.
-    Leave,
+    /// A connection's task ended.
+    TaskEnded(Result<(), tokio::task::JoinError>),
+    /// It is time to evict the state of idle clients.
+    EvictIdle,
+    /// Shutdown was requested, and its notice period has elapsed.
+    Shutdown,
 }
 
 /// The sockets of a shard.
 pub(crate) struct Listeners {
-    /// Where everything is served.
+    /// Serves all protocols.
     pub(crate) http: TcpListener,
-    /// Where only gRPC is.
+    /// Serves only gRPC.
     pub(crate) grpc: Option<TcpListener>,
-    /// The port of the first.
     pub(crate) http_port: u16,
-    /// The same for all shards.
+    /// Shared by all shards.
     pub(crate) handover: Arc<Handover>,
 }
 
-/// Serves until the gateway's order to leave and for the notice after it, then until every request has ended or
-/// `drain_max` has passed.
-pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool) {
+/// Accepts connections until the notice period of a shutdown has elapsed, then drains them for at most `drain_max`.
+pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, evicts_idle: bool) {
     let mut connections = JoinSet::new();
-    let (mut turned_away, mut probes) = (JoinSet::new(), JoinSet::new());
-    let mut forget = tokio::time::interval_at(Instant::now() + FORGET_EVERY, FORGET_EVERY);
+    let (mut rejections, mut probes) = (JoinSet::new(), JoinSet::new());
+    let mut eviction = tokio::time::interval_at(Instant::now() + FORGET_EVERY, FORGET_EVERY);
     let closing = CancellationToken::new();
-    let mut left = Box::pin(leave(&shard, &listeners));
+    let mut shutdown = Box::pin(announce_shutdown(&shard, &listeners));
     let virtual_ip = shard.shared.config().virtual_ip;
     let only_grpc = Serves::Grpc { http: listeners.http_port };
     loop {
         let event = tokio::select! {
             accepted = listeners.http.accept() => Event::Accepted(accepted, Serves::All),
             accepted = accept(listeners.grpc.as_ref()) => Event::Accepted(accepted, only_grpc),
-            Some(ended) = connections.join_next() => Event::RequestOutcome(ended),
-            Some(ended) = turned_away.join_next() => Event::RequestOutcome(ended),
-            Some(ended) = probes.join_next() => Event::RequestOutcome(ended),
-            _ = forget.tick(), if forgets => Event::Forget,
-            () = &mut left => Event::Leave,
+            Some(ended) = connections.join_next() => Event::TaskEnded(ended),
+            Some(ended) = rejections.join_next() => Event::TaskEnded(ended),
+            Some(ended) = probes.join_next() => Event::TaskEnded(ended),
+            _ = eviction.tick(), if evicts_idle => Event::EvictIdle,
+            () = &mut shutdown => Event::Shutdown,
         };
         match event {
             Event::Accepted(Ok((stream, peer)), serves) => match shard.shared.capacity.connect(peer.ip()) {
-                Ok(place) => {
+                Ok(permit) => {
                     let shard = Arc::clone(&shard);
                     let closing = closing.clone();
                     let is_virtual = virtual_ip
                         .is_some_and(|ip| stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == ip));
-                    let accepted = AcceptedConn { stream, peer, serves, shard, closing, place };
+                    let accepted = AcceptedConn { stream, peer, serves, shard, closing, permit };
                     if is_virtual {
                         connections.spawn(listeners.handover.serve(accepted));
                     } else {
                         connections.spawn(connection::serve(accepted));
                     }
                 }
-                // keepalived would take the address from a full gateway, and then from the next one.
-                Err(why) if peer.ip().to_canonical().is_loopback() && probes.len() < TURNED_AWAY_MAX => {
+                // Otherwise keepalived would move the address off a full gateway, and then off the next one.
+                Err(why) if peer.ip().to_canonical().is_loopback() && probes.len() < REJECTIONS_MAX => {
                     let (shard, closing) = (Arc::clone(&shard), closing.clone());
-                    let (serves, place) = (Serves::Probes(why), shard.shared.capacity.connect_probe());
+                    let (serves, permit) = (Serves::Probes(why), shard.shared.capacity.connect_probe());
                     probes.spawn(serve_probe(
-                        AcceptedConn { stream, peer, serves, shard, closing, place },
+                        AcceptedConn { stream, peer, serves, shard, closing, permit },
                         why,
                     ));
                 }
-                Err(why) if turned_away.len() < TURNED_AWAY_MAX => {
-                    turned_away.spawn(async move { turn_away(stream, &too_many(why)).await });
+                Err(why) if rejections.len() < REJECTIONS_MAX => {
+                    rejections.spawn(async move { reject(stream, &too_many(why)).await });
                 }
                 Err(_) => {}
             },
-            // The client was gone before it was its turn: nobody is short of anything.
+            // The client disconnected while in the backlog. No resource is exhausted, so do not back off.
             Event::Accepted(Err(error), _) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Event::Accepted(Err(error), _) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
-            Event::RequestOutcome(ended) => report(ended),
-            Event::Forget => shard.shared.forget_idle(),
-            Event::Leave => break,
+            Event::TaskEnded(ended) => report(ended),
+            Event::EvictIdle => shard.shared.forget_idle(),
+            Event::Shutdown => break,
         }
     }
-    drop(left);
+    drop(shutdown);
     drop(listeners);
     closing.cancel();
     let drained = async {
         while let Some(ended) = connections.join_next().await {
             report(ended);
         }
-        // Connections that left HTTP behind have the same time.
+        // WebSockets share the same drain timeout.
         shard.sockets.close();
         shard.sockets.wait().await;
     };
@@ -135,8 +133,8 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
     }
 }
 
-/// Waits for the order to leave, tells it, and gives those who look a moment to see it. A virtual IP moves first.
-async fn leave(shard: &Shard, listeners: &Listeners) {
+/// Waits for a shutdown, announces it, and gives health checks time to notice. A virtual IP is handed over first.
+async fn announce_shutdown(shard: &Shard, listeners: &Listeners) {
     shard.leaving.cancelled().await;
     shard.shared.leave();
     let (notice, virtual_ip) = (shard.shared.config().notice, shard.shared.config().virtual_ip);
@@ -153,7 +151,7 @@ fn report(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-/// The next connection; never one where nothing listens.
+/// Accepts the next connection. Never completes without a listener.
 async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
     match listener {
         Some(listener) => listener.accept().await,
@@ -163,9 +161,9 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
 
 /// Serves a health check from this machine on a connection beyond the limit.
 async fn serve_probe(accepted: AcceptedConn, why: &'static str) {
-    match tokio::time::timeout(PROBE_BEGINS_WITHIN, accepted.stream.peek(&mut [0])).await {
+    match tokio::time::timeout(PROBE_START_TIMEOUT, accepted.stream.peek(&mut [0])).await {
         Ok(_) => drop(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(connection::serve(accepted))).await),
-        Err(_) => turn_away(accepted.stream, &too_many(why)).await,
+        Err(_) => reject(accepted.stream, &too_many(why)).await,
     }
 }
 
@@ -174,15 +172,15 @@ fn too_many(why: &'static str) -> Rejection {
     Fault::new(FaultCode::Busy, text).retry_after_ms(1_000).into()
 }
 
-/// Tells a client why it is not served, before it has said what it wants.
-async fn turn_away(mut stream: TcpStream, rejection: &Rejection) {
-    let told = async {
+/// Sends a rejection without waiting for a request.
+async fn reject(mut stream: TcpStream, rejection: &Rejection) {
+    let respond = async {
         stream.write_all(&plain_response(rejection)).await?;
         stream.shutdown().await?;
-        // Closing while bytes wait to be read would take the answer away from the client.
-        let mut waste = [0; 1024];
-        while stream.read(&mut waste).await? > 0 {}
+        // Closing with unread input would reset the connection and discard the response.
+        let mut discard = [0; 1024];
+        while stream.read(&mut discard).await? > 0 {}
         io::Result::Ok(())
     };
-    drop(tokio::time::timeout(TURNED_AWAY_FOR, told).await);
+    drop(tokio::time::timeout(REJECTION_TIMEOUT, respond).await);
 }

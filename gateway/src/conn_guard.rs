@@ -1,11 +1,11 @@
-//! One client's connection below HTTP: what hyper does not watch.
+//! Connection-level protections that hyper lacks.
 //!
-//! * every wait for the client ends: silence, a head that never ends, an idle connection, an answer left unread;
-//! * the raw head is kept until it is judged, because hyper drops `Content-Length` beside `Transfer-Encoding`;
-//! * what hyper refuses by itself gets the same JSON body as any other error;
-//! * a connection closed while its client still sends is closed slowly, so that the client can read why.
+//! * Every wait for the client has a timeout: first byte, request head, keep-alive and write.
+//! * The raw head is kept for validation, because hyper drops `Content-Length` if `Transfer-Encoding` is present.
+//! * Requests that hyper itself rejects get the same JSON body as any other error.
+//! * A lingering close lets a client that is still sending read its error response.
 //!
-//! Most of this is HTTP/1.1's. HTTP/2 watches its own heads, and what it does not watch is in [`streams`].
+//! Most of this applies to HTTP/1.1. HTTP/2 checks its own heads, and [`streams`] adds what it lacks.
 
 pub(crate) mod framing;
 mod socket;
@@ -35,38 +35,38 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-use self::words::own_words;
+use self::words::json_rejection;
 pub(crate) use self::{socket::Socket, words::plain_response};
 
-/// Longest head of a request, in bytes: four times what browsers send with many cookies.
+/// The maximum size of a request head: four times what browsers send with many cookies.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// Bytes read and thrown away after a refusal, so that its text arrives: one body of the default limit.
+/// The most bytes that a lingering close discards so that a rejection arrives: one body of the default size limit.
 const LINGER_BYTES_MAX: usize = 64 << 20;
 
-/// How long that may take.
+/// The maximum duration of a lingering close.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a closing gateway waits for the first byte of a new connection: it may be on its way.
-pub(crate) const SILENT_AT_CLOSE: Duration = Duration::from_millis(200);
+/// How long a closing gateway waits for the first byte of a new connection, which may be in transit.
+pub(crate) const FIRST_BYTE_GRACE: Duration = Duration::from_millis(200);
 
-/// Bytes read from one connection before the others of its shard get their turn: a client that sends small things as fast
-/// as it can makes thousands of them, and a tensor of 600 KB hardly notices.
-const TURN_BYTES: usize = 128 << 10;
+/// The bytes read from one connection before it yields to the others on its shard. They can hold thousands of small
+/// messages from a flooding client, yet hardly slow down a 600 KB tensor.
+const YIELD_BYTES: usize = 128 << 10;
 
-/// The bytes that begin an HTTP/2 connection: its preface, and the head of the settings after it.
+/// The length of the HTTP/2 preface plus the header of the SETTINGS frame after it.
 const PREFACE_BYTES: usize = 24 + 9;
 
 /// How long each phase of a connection may last.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     pub(crate) first_byte: Duration,
     pub(crate) head: Duration,
     pub(crate) keep_alive: Duration,
     pub(crate) write: Duration,
 }
 
-impl From<&GatewayConfig> for Patience {
+impl From<&GatewayConfig> for Timeouts {
     fn from(config: &GatewayConfig) -> Self {
         Self {
             first_byte: config.first_byte_max,
@@ -77,22 +77,22 @@ impl From<&GatewayConfig> for Patience {
     }
 }
 
-/// Where a connection stands between its requests.
+/// The phase of a connection, which selects its read timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Nothing has come yet.
+    /// No byte has arrived yet.
     Silent,
-    /// A head is coming.
+    /// A request head is being received.
     Head,
-    /// A request is being worked on; its body and deadline are watched there.
+    /// A request is being served. Its handler enforces the body timeout and the deadline.
     Busy,
-    /// Answered; the next request may come.
+    /// The connection is waiting for the next request.
     Idle,
-    /// Requests come and go side by side (HTTP/2), or there are none any more (WebSocket): silence is watched elsewhere.
-    Left,
+    /// The connection carries HTTP/2 or a WebSocket, which have their own idle timeouts.
+    Upgraded,
 }
 
-/// What is spoken.
+/// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// HTTP/1.1 and 1.0.
@@ -104,13 +104,13 @@ pub(crate) enum Protocol {
 struct State {
     protocol: Protocol,
     phase: Phase,
-    /// Counts phases, so that a wait knows whether it is still the same one.
-    turn: u64,
+    /// Counts phase changes, so that a stale read deadline can be recognised.
+    epoch: u64,
     head: Vec<u8>,
     linger: bool,
 }
 
-/// What the connection and its requests know of each other.
+/// The state that a connection's stream shares with its request handlers.
 #[derive(Clone)]
 pub(crate) struct ConnGuard(Arc<Mutex<State>>);
 
@@ -118,19 +118,19 @@ impl ConnGuard {
     pub(crate) fn new(protocol: Protocol) -> Self {
         let phase = Phase::Silent;
         let head = Vec::new();
-        Self(Arc::new(Mutex::new(State { protocol, phase, turn: 0, head, linger: false })))
+        Self(Arc::new(Mutex::new(State { protocol, phase, epoch: 0, head, linger: false })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request's head is complete.
+    /// Marks the request head as complete.
     pub(crate) fn begin(&self) {
         self.state().enter(Phase::Busy);
     }
 
-    /// A request is answered. `linger` when its client may still be sending, and the connection will close.
+    /// Marks the request as complete. Set `linger` if the connection will close while the client may still be sending.
     pub(crate) fn end(&self, linger: bool) {
         let mut state = self.state();
         state.enter(Phase::Idle);
@@ -138,77 +138,77 @@ impl ConnGuard {
         state.linger |= linger;
     }
 
-    /// The connection left HTTP behind: what comes from now on is no head, and its client may be silent for as long as
-    /// whoever took it over allows.
+    /// Marks the connection as upgraded. Further input is not a request head, and the new protocol handles idle
+    /// timeouts.
     pub(crate) fn upgraded(&self) {
         let mut state = self.state();
-        state.enter(Phase::Left);
+        state.enter(Phase::Upgraded);
         state.head = Vec::new();
     }
 
-    /// The body of an answer, on whose end the connection waits: one that comes bit by bit may take longer than an idle
-    /// connection is kept.
+    /// Wraps a response body. A streamed one keeps the connection busy, since it may outlast the keep-alive timeout.
     pub(crate) fn outgoing(&self, body: OutBody) -> Outgoing {
-        let comes = matches!(body, OutBody::Stream(_)).then(|| {
+        let busy = matches!(body, OutBody::Stream(_)).then(|| {
             self.begin();
-            Comes(self.clone())
+            BusyGuard(self.clone())
         });
-        Outgoing { body, _comes: comes }
+        Outgoing { body, _busy: busy }
     }
 
-    /// Ends when the gateway may give up a connection that has never said anything; never for any other.
+    /// Completes after a grace period if the client has still sent nothing. Otherwise it never completes.
     pub(crate) async fn stays_silent(&self) {
-        tokio::time::sleep(SILENT_AT_CLOSE).await;
+        tokio::time::sleep(FIRST_BYTE_GRACE).await;
         if self.state().phase != Phase::Silent {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Looks at the raw head of the present request: everything that came since the last answer, cut at 32 KiB.
-    /// Empty when the client sent the request before it had the last answer.
-    pub(crate) fn raw_head<T>(&self, look: impl FnOnce(&[u8]) -> T) -> T {
-        look(&self.state().head)
+    /// Calls `inspect` with the current request's raw head: all bytes since the last response, truncated to 32 KiB.
+    ///
+    /// The head is empty if the client pipelined the request.
+    pub(crate) fn raw_head<T>(&self, inspect: impl FnOnce(&[u8]) -> T) -> T {
+        inspect(&self.state().head)
     }
 }
 
 impl State {
     fn enter(&mut self, phase: Phase) {
-        if self.phase == Phase::Left {
+        if self.phase == Phase::Upgraded {
             return;
         }
         self.phase = phase;
-        self.turn += 1;
+        self.epoch += 1;
     }
 
     fn received(&mut self, bytes: &[u8]) {
-        if bytes.is_empty() || matches!(self.phase, Phase::Busy | Phase::Left) {
+        if bytes.is_empty() || matches!(self.phase, Phase::Busy | Phase::Upgraded) {
             return;
         }
         if self.phase != Phase::Head {
             self.enter(Phase::Head);
         }
-        let room = HEAD_BYTES_MAX.saturating_sub(self.head.len());
-        self.head.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        let remaining = HEAD_BYTES_MAX.saturating_sub(self.head.len());
+        self.head.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
         if self.protocol == Protocol::Http2 && self.head.len() >= PREFACE_BYTES {
-            self.enter(Phase::Left);
+            self.enter(Phase::Upgraded);
             self.head = Vec::new();
         }
     }
 }
 
-/// A body that still comes.
-struct Comes(ConnGuard);
+/// Keeps the connection busy until a streamed body is dropped.
+struct BusyGuard(ConnGuard);
 
-impl Drop for Comes {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.end(false);
     }
 }
 
-/// The body of an answer on its way into HTTP/1.1.
+/// An HTTP/1.1 response body.
 pub(crate) struct Outgoing {
     body: OutBody,
-    _comes: Option<Comes>,
+    _busy: Option<BusyGuard>,
 }
 
 impl Body for Outgoing {
@@ -231,15 +231,15 @@ impl Body for Outgoing {
     }
 }
 
-/// A timer that is only touched when somebody really waits.
+/// A timer that is allocated and reset only when I/O is pending.
 #[derive(Default)]
-struct Alarm(Option<Pin<Box<Sleep>>>);
+struct LazyTimer(Option<Pin<Box<Sleep>>>);
 
-impl Alarm {
+impl LazyTimer {
     /// Whether `deadline` has passed. Wakes the task when it does.
     fn poll(&mut self, cx: &mut Context<'_>, deadline: Instant) -> bool {
         let sleep = self.0.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
-        // A timer set for later than needed is set anew; one set for earlier rings, and is set on then.
+        // Reset at once only for an earlier deadline. For a later one, let the timer fire and rearm it then.
         if deadline < sleep.deadline() {
             sleep.as_mut().reset(deadline);
         }
@@ -253,49 +253,49 @@ impl Alarm {
     }
 }
 
-/// A client's socket under watch.
+/// A client's socket, with the protections of this module.
 pub(crate) struct WatchedStream {
     stream: Socket,
     guard: ConnGuard,
-    patience: Patience,
-    read_alarm: Alarm,
-    /// Bytes read since others had their turn.
-    in_turn: usize,
-    /// The turn that is being waited in, and until when.
+    timeouts: Timeouts,
+    read_timer: LazyTimer,
+    /// The bytes read since the task last yielded.
+    since_yield: usize,
+    /// The current read deadline, with the epoch in which it was set.
     reading: Option<(u64, Instant)>,
-    write_alarm: Alarm,
+    write_timer: LazyTimer,
     writing_until: Option<Instant>,
-    /// Until when a response that the client is slow to read keeps the connection from counting as idle. It moves for as
-    /// long as the client keeps the minimum rate.
+    /// A slow download keeps the connection from counting as idle until this instant, which advances while the client
+    /// sustains the minimum rate.
     download_until: Option<Instant>,
-    /// Our own words in the place of hyper's.
-    words: Bytes,
+    /// The unwritten bytes of the response that replaces hyper's.
+    replacement: Bytes,
     closing: Option<Closing>,
-    /// The connection's place, which it keeps when it leaves HTTP behind.
+    /// The connection's permit, which it keeps after an upgrade.
     _permit: Connection,
 }
 
-/// A close that waits for the client to finish.
+/// The limits of a lingering close in progress.
 struct Closing {
     until: Instant,
     bytes_left: usize,
 }
 
 impl WatchedStream {
-    pub(crate) fn new(stream: Socket, protocol: Protocol, patience: Patience, place: Connection) -> Self {
+    pub(crate) fn new(stream: Socket, protocol: Protocol, timeouts: Timeouts, permit: Connection) -> Self {
         Self {
             stream,
             guard: ConnGuard::new(protocol),
-            patience,
-            read_alarm: Alarm::default(),
-            in_turn: 0,
+            timeouts,
+            read_timer: LazyTimer::default(),
+            since_yield: 0,
             reading: None,
-            write_alarm: Alarm::default(),
+            write_timer: LazyTimer::default(),
             writing_until: None,
             download_until: None,
-            words: Bytes::new(),
+            replacement: Bytes::new(),
             closing: None,
-            _permit: place,
+            _permit: permit,
         }
     }
 
@@ -303,25 +303,25 @@ impl WatchedStream {
         self.guard.clone()
     }
 
-    /// Nothing came: is that still allowed?
+    /// Enforces the current phase's timeout on a pending read.
     fn wait_to_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (phase, turn) = {
+        let (phase, epoch) = {
             let state = self.guard.state();
-            (state.phase, state.turn)
+            (state.phase, state.epoch)
         };
         let allowed = match phase {
-            Phase::Silent => self.patience.first_byte,
-            Phase::Head => self.patience.head,
-            Phase::Idle => self.patience.keep_alive,
-            Phase::Busy | Phase::Left => return Poll::Pending,
+            Phase::Silent => self.timeouts.first_byte,
+            Phase::Head => self.timeouts.head,
+            Phase::Idle => self.timeouts.keep_alive,
+            Phase::Busy | Phase::Upgraded => return Poll::Pending,
         };
         let until = match self.reading {
-            Some((known, until)) if known == turn => until,
+            Some((known, until)) if known == epoch => until,
             _ => Instant::now() + allowed,
         };
-        self.reading = Some((turn, until));
+        self.reading = Some((epoch, until));
         let until = self.download_until.map_or(until, |download| download.max(until));
-        if self.read_alarm.poll(cx, until) {
+        if self.read_timer.poll(cx, until) {
             Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent nothing in time")))
         } else {
             Poll::Pending
@@ -331,34 +331,34 @@ impl WatchedStream {
     /// Starts the keep-alive timeout after a response. hyper does not read again until something wakes the task.
     fn watch_idle(&mut self, cx: &mut Context<'_>) {
         let state = self.guard.state();
-        let begins = state.phase == Phase::Idle && self.reading.is_none_or(|(turn, _)| turn != state.turn);
+        let begins = state.phase == Phase::Idle && self.reading.is_none_or(|(epoch, _)| epoch != state.epoch);
         drop(state);
         if begins {
             let _the_next_read_reports_it = self.wait_to_read(cx);
         }
     }
 
-    /// Watches a write: the client must take something in time.
+    /// Enforces the write timeout, which restarts whenever a write makes progress.
     fn watch_write<T>(&mut self, cx: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
             self.writing_until = None;
             return outcome;
         }
-        let until = *self.writing_until.get_or_insert_with(|| Instant::now() + self.patience.write);
-        if self.write_alarm.poll(cx, until) {
+        let until = *self.writing_until.get_or_insert_with(|| Instant::now() + self.timeouts.write);
+        if self.write_timer.poll(cx, until) {
             Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client did not read its response")))
         } else {
             Poll::Pending
         }
     }
 
-    /// Watches a write of a response, and gives the client time for what it has read.
+    /// Enforces the write timeout on a response, and extends the download deadline for the bytes written.
     fn watch_download(
         &mut self,
         cx: &mut Context<'_>,
         outcome: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        let latest = || Instant::now() + self.patience.write;
+        let latest = || Instant::now() + self.timeouts.write;
         self.download_until = match (&outcome, self.download_until) {
             (Poll::Pending, None) => Some(latest()),
             (Poll::Ready(Ok(bytes)), Some(until)) => Some(latest().min(until + upload::time_for(*bytes))),
@@ -367,40 +367,40 @@ impl WatchedStream {
         self.watch_write(cx, outcome)
     }
 
-    fn poll_words(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.words.has_remaining() {
-            let outcome = Pin::new(&mut self.stream).poll_write(cx, &self.words);
+    fn poll_replacement(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.replacement.has_remaining() {
+            let outcome = Pin::new(&mut self.stream).poll_write(cx, &self.replacement);
             match ready!(self.watch_write(cx, outcome))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.words.advance(written),
+                written => self.replacement.advance(written),
             }
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Puts our own words in the place of a refusal that hyper wrote. Between a head's first byte and its request,
-    /// hyper writes nothing else.
+    /// Replaces a rejection that hyper wrote with a JSON one, and returns whether it did. hyper writes nothing else
+    /// while a head is being received.
     fn replace(&mut self, written: &[u8]) -> bool {
         let mut state = self.guard.state();
         if state.phase != Phase::Head || state.protocol != Protocol::Http1 {
             return false;
         }
-        let Some(words) = own_words(written) else { return false };
+        let Some(response) = json_rejection(written) else { return false };
         state.linger = true;
         drop(state);
-        self.words = words;
+        self.replacement = response;
         true
     }
 
-    /// Reads on until the client has finished or has had its chance.
+    /// Discards input until the client closes or a linger limit is reached.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let closing = self.closing.get_or_insert_with(|| Closing {
             until: Instant::now() + LINGER_MAX,
             bytes_left: LINGER_BYTES_MAX,
         });
-        let mut waste = [0; 8 << 10];
+        let mut discard = [0; 8 << 10];
         loop {
-            let mut buffer = ReadBuf::new(&mut waste);
+            let mut buffer = ReadBuf::new(&mut discard);
             match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     let read = buffer.filled().len();
@@ -411,7 +411,7 @@ impl WatchedStream {
                 }
                 Poll::Ready(_) => return Poll::Ready(()),
                 Poll::Pending => {
-                    return if self.read_alarm.poll(cx, closing.until) {
+                    return if self.read_timer.poll(cx, closing.until) {
                         Poll::Ready(())
                     } else {
                         Poll::Pending
@@ -428,24 +428,24 @@ impl AsyncRead for WatchedStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.in_turn >= TURN_BYTES {
-            self.in_turn = 0;
-            // Goes on after the system was asked who else has something to say; waking it here would only put it behind
-            // those that are already known.
+        if self.since_yield >= YIELD_BYTES {
+            self.since_yield = 0;
+            // `yield_now` defers the wake-up until the I/O driver has been polled. Waking directly would yield only to
+            // tasks that are already runnable.
             let _is_pending = std::pin::pin!(tokio::task::yield_now()).poll(cx);
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         match Pin::new(&mut self.stream).poll_read(cx, buffer) {
             Poll::Ready(Ok(())) => {
-                let came = &buffer.filled()[before..];
-                self.in_turn += came.len();
-                self.guard.state().received(came);
+                let chunk = &buffer.filled()[before..];
+                self.since_yield += chunk.len();
+                self.guard.state().received(chunk);
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => {
-                self.in_turn = 0;
+                self.since_yield = 0;
                 self.wait_to_read(cx)
             }
         }
@@ -454,7 +454,7 @@ impl AsyncRead for WatchedStream {
 
 impl AsyncWrite for WatchedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_words(cx))?;
+        ready!(self.poll_replacement(cx))?;
         if self.replace(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
@@ -467,7 +467,7 @@ impl AsyncWrite for WatchedStream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_words(cx))?;
+        ready!(self.poll_replacement(cx))?;
         let mut filled = slices.iter().filter(|slice| !slice.is_empty());
         if let (Some(only), None) = (filled.next(), filled.next())
             && self.replace(only)
@@ -483,7 +483,7 @@ impl AsyncWrite for WatchedStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_words(cx))?;
+        ready!(self.poll_replacement(cx))?;
         // Under TLS, what was written may wait here for the client.
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
         // The keep-alive timeout starts at the end of a download.
@@ -495,7 +495,7 @@ impl AsyncWrite for WatchedStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_words(cx))?;
+        ready!(self.poll_replacement(cx))?;
         if self.closing.is_none() {
             let outcome = Pin::new(&mut self.stream).poll_shutdown(cx);
             ready!(self.watch_write(cx, outcome))?;

@@ -1,4 +1,4 @@
-//! What the fuzz targets reach of this crate. No part of its interface.
+//! Entry points for the fuzz targets. They are not public API.
 
 #![doc(hidden)]
 
@@ -36,70 +36,70 @@ use serde_json::value::RawValue;
 
 pub use oip::{oip, parse_fp32};
 
-/// A body of `POST /v1/responses`.
+/// Fuzzes the body parser of `POST /v1/responses`.
 pub fn responses(bytes: &[u8]) {
     drop(ResponsesRequest::parse(bytes));
 }
 
-/// A body of `POST /api/generate`.
+/// Fuzzes the body parser of `POST /api/generate`.
 pub fn ollama(bytes: &[u8]) {
     lineside_gateway_api::ollama::fuzz(bytes);
 }
 
-/// Any body that may leave the cluster.
+/// Fuzzes the checks on a body that may leave the cluster.
 pub fn egress(bytes: &[u8]) {
     std::hint::black_box((mark::in_body(bytes), truncated_format(bytes)));
 }
 
-/// The input file of a batch.
+/// Fuzzes the parser of batch input files.
 pub fn batch_file(bytes: &[u8]) {
     drop(lineside_gateway_jobs::batch_file::read(bytes, |_| Ok(())));
 }
 
-/// A body of `POST /v1/chat/completions` or `/v1/completions`.
+/// Fuzzes the body parsers of `POST /v1/chat/completions` and `/v1/completions`.
 pub fn completions(bytes: &[u8]) {
     let body = repair_surrogates(Bytes::copy_from_slice(bytes));
     drop((CompletionRequest::chat(&body), CompletionRequest::text(&body)));
 }
 
-/// A body or message of JSON-RPC, with methods that read their params and do nothing.
+/// Fuzzes JSON-RPC, with methods that only decode their params.
 ///
 /// # Panics
-/// A call is lost or answered twice, an answer is no JSON, or an id is not given back as it came.
+/// A call is lost or handled twice, a response is not JSON, or an id is not echoed verbatim.
 pub fn jsonrpc(bytes: &[u8]) {
     let document = Document::read(bytes);
     let is_batch = matches!(document, Document::Batch(_));
-    let is_refused = matches!(document, Document::Refused(_));
+    let is_rejected = matches!(document, Document::Refused(_));
     let entries = document.entries();
     assert!(entries.len() <= BATCH_ENTRIES_MAX);
     let calls = entries.iter().filter(|entry| entry.is_ok()).count();
-    let mut wanted: Vec<String> = entries
+    let mut expected: Vec<String> = entries
         .iter()
         .filter_map(|entry| match entry {
             Ok(call) => call.id.map(|id| id.get().to_owned()),
             Err((_, id)) => Some(id.map_or("null", RawValue::get).to_owned()),
         })
         .collect();
-    if is_refused {
-        wanted.push("null".to_owned());
+    if is_rejected {
+        expected.push("null".to_owned());
     }
     let handled = AtomicUsize::new(0);
-    let answered = document.answer(|call| {
+    let response = document.answer(|call| {
         handled.fetch_add(1, Ordering::Relaxed);
-        ready(dispatched(&call))
+        ready(dispatch(&call))
     });
-    let answered = answered.now_or_never().expect("no method waits");
+    let response = response.now_or_never().expect("no method waits");
     assert_eq!(
         handled.load(Ordering::Relaxed),
         calls,
         "each call is handled once, whatever becomes of its answer"
     );
-    let given = answered.map_or_else(Vec::new, |json| ids(&json, is_batch));
-    assert_eq!(given, wanted);
+    let actual = response.map_or_else(Vec::new, |json| ids(&json, is_batch));
+    assert_eq!(actual, expected);
 }
 
-/// Reads the params as each wire's method would.
-fn dispatched(call: &Call<'_>) -> Outcome {
+/// Decodes a call's params as its method would.
+fn dispatch(call: &Call<'_>) -> Outcome {
     let row = [Wire::Socket, Wire::Quic].map(|wire| table::find(&call.method, wire));
     let [Ok(row), _] = row else { return Err(Fault::new(FaultCode::MethodNotFound, "none")) };
     let params = Json(call.params);
@@ -145,7 +145,7 @@ fn dispatched(call: &Call<'_>) -> Outcome {
     json::result(&call.params)
 }
 
-/// The ids of the responses, as they are written, after a look at each response.
+/// Validates each response, and returns their ids verbatim.
 fn ids(json: &[u8], is_batch: bool) -> Vec<String> {
     #[derive(serde::Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -166,7 +166,7 @@ fn ids(json: &[u8], is_batch: bool) -> Vec<String> {
     assert!(!responses.is_empty(), "an empty array is no answer");
     let id = |response: Response<'_>| {
         assert_eq!(response.jsonrpc, "2.0");
-        // A result that is null reads as none here.
+        // A null result deserialises as `None`, so both may be absent.
         assert!(response.error.is_none() || response.result.is_none());
         response.id.get().to_owned()
     };

@@ -1,4 +1,4 @@
-//! The gateway's server: sockets, connections, and the router that leads each request to its protocol.
+//! The gateway's server: sockets, connections, and the router that dispatches each request to its protocol.
 //!
 //! ```text
 //! socket ─► accept ─► conn_guard ─► router ─┬─► api ──────────┬─► core: inference ─► Cluster
@@ -8,8 +8,9 @@
 //!                                           └─► jobs ─► store ─► router again, later
 //! ```
 //!
-//! Each name in the middle is a crate below this one's folder. `origin` keeps web pages of other hosts out, `openapi`
-//! describes the routes, and `web_ui` serves the files of the web UI. This crate re-exports what a member needs of all of them.
+//! Each name in the middle is a crate in a subdirectory of this one. `origin` blocks cross-origin web pages, `openapi`
+//! describes the routes, and `web_ui` serves the web UI's files. This crate re-exports what a member needs from the
+//! others.
 
 mod accept;
 mod conn_guard;

@@ -1,12 +1,13 @@
-//! Web pages that ask the gateway to work: which may. Pure, except for one warning.
+//! Protects against cross-site requests from web pages. Pure, except for one warning.
 //!
-//! A browser on the line's network sends what any page tells it to send, also to this gateway: forms, bodies of plain text
-//! and WebSockets need nobody's leave. It says where the page is from, in headers that no page can change; programs
-//! send none of them, and are not asked. Two kinds of pages are refused:
+//! Any page can make a browser on the line's network send requests to this gateway: forms, plain text bodies and
+//! WebSockets need no preflight. The browser reports the page's origin in headers that a page cannot forge. Other
+//! clients send none of these, and are not checked. Two kinds of pages are rejected:
 //!
-//! * one of another host;
-//! * one whose own name leads to the gateway, because its owner says so (DNS rebinding): there `Origin` and `Host` agree.
-//!   Names that only the network itself gives cannot be taken so, and with HTTPS a certificate proves the name.
+//! * A page from another host.
+//! * A page whose owner has pointed its host name at the gateway (DNS rebinding), so that `Origin` and `Host` agree.
+//!
+//! Names that only the local network resolves cannot be rebound, and with HTTPS a certificate proves the name.
 
 pub(crate) mod cors;
 mod pattern;
@@ -18,13 +19,13 @@ use lineside_wire::{Fault, FaultCode};
 
 pub use pattern::is_origin_pattern;
 
-/// How browsers say whether a page is of the host that it asks, over HTTPS and to `localhost`.
+/// The header in which browsers report whether a request is cross-site. It is sent over HTTPS and to `localhost`.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Checks where the page is from that sends this request; pages that `allowed` lists may send any.
+/// Checks the origin of a request. Origins that match `allowed` always pass.
 ///
 /// # Errors
-/// The page may not.
+/// The origin is blocked.
 pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), BlockCause> {
     let Some(origin) = head.headers.first(&header::ORIGIN) else {
         return match head.headers.first(&FETCH_SITE) {
@@ -41,10 +42,10 @@ pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), BlockCause> 
     else {
         return Err(BlockCause::UnknownOrigin);
     };
-    if own(head).is_none_or(|own| own != page) {
+    if request_host(head).is_none_or(|own| own != page) {
         return Err(BlockCause::OtherHost);
     }
-    if scheme == "https" || is_of_the_network(&page) { Ok(()) } else { Err(BlockCause::Rebinding) }
+    if scheme == "https" || is_local_name(&page) { Ok(()) } else { Err(BlockCause::Rebinding) }
 }
 
 /// Why a page may not send a request.
@@ -67,7 +68,7 @@ impl BlockCause {
         Fault::new(FaultCode::PermissionDenied, message)
     }
 
-    /// The web UI tells the causes apart by the words `allowed_origins` and `DNS rebinding`.
+    /// Returns the error message. The web UI recognises the cause by the words `allowed_origins` and `DNS rebinding`.
     fn message(self, head: &Parts) -> String {
         let (page, otherwise) = match self {
             Self::UnknownOrigin => ("a page of unknown origin", ""),
@@ -78,7 +79,7 @@ impl BlockCause {
             ),
             Self::Rebinding => ("a page whose host name could be used for DNS rebinding", ". Or use HTTPS"),
         };
-        // Anybody can send this header, so it is quoted only if it is the entry for one origin.
+        // The header is untrusted, so it is quoted only if it is a valid entry for a single origin.
         let origin = head.headers.first(&header::ORIGIN).and_then(|origin| origin.to_str().ok());
         let entry =
             origin.filter(|text| text.contains("://") && !text.contains('*') && is_origin_pattern(text));
@@ -89,13 +90,13 @@ impl BlockCause {
     }
 }
 
-/// The host that a request is for: HTTP/2 says it in the URI.
-fn own(head: &Parts) -> Option<String> {
+/// Returns the host that a request is addressed to. HTTP/2 carries it in the URI.
+fn request_host(head: &Parts) -> Option<String> {
     let named = |headers: &HeaderMap| host(headers.get(header::HOST)?.to_str().ok()?);
     named(&head.headers).or_else(|| host(head.uri.authority()?.as_str()))
 }
 
-/// The host without port, in the one way of writing it: small letters, no dot at the end, no brackets.
+/// Returns the normalised host of an authority: lower case, without port, trailing dot or brackets.
 fn host(authority: &str) -> Option<String> {
     let authority = Authority::try_from(authority).ok()?;
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
@@ -103,13 +104,13 @@ fn host(authority: &str) -> Option<String> {
     (!host.is_empty()).then(|| host.to_ascii_lowercase())
 }
 
-/// Whether nobody outside the network could have made this name lead here: an address, a name without a dot, or one
-/// under a domain that no public name server knows.
-fn is_of_the_network(host: &str) -> bool {
+/// Returns whether `host` cannot be rebound from outside the network: an IP address, a name without a dot, or a name in
+/// a domain that public DNS does not resolve.
+fn is_local_name(host: &str) -> bool {
     !host.contains('.')
         || host.parse::<std::net::IpAddr>().is_ok()
         || host.ends_with(".localhost")
-        // Reserved for private use. It is no `WebName`, because the CA must not sign the names of members for HTTPS.
+        // Reserved for private use. It is not a `WebName`, because the CA must not sign member names for HTTPS.
         || host.ends_with(".internal")
         || host.parse::<WebName>().is_ok()
 }
@@ -118,7 +119,7 @@ fn is_of_the_network(host: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn words(headers: &[(&'static str, &str)], allowed: &[&str]) -> Option<String> {
+    fn rejection(headers: &[(&'static str, &str)], allowed: &[&str]) -> Option<String> {
         let mut request = http::Request::builder().method("POST").uri("/rpc");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -129,15 +130,18 @@ mod tests {
     }
 
     fn from(origin: &str, host: &str) -> Option<String> {
-        words(&[("origin", origin), ("host", host)], &[])
+        rejection(&[("origin", origin), ("host", host)], &[])
     }
 
     #[test]
     fn programs_are_not_asked() {
-        assert_eq!(words(&[("host", "press.example.com:8080"), ("content-type", "text/plain")], &[]), None);
+        assert_eq!(
+            rejection(&[("host", "press.example.com:8080"), ("content-type", "text/plain")], &[]),
+            None
+        );
         for site in ["same-origin", "same-site", "none"] {
             assert_eq!(
-                words(&[("host", "press.example.com"), ("sec-fetch-site", site)], &[]),
+                rejection(&[("host", "press.example.com"), ("sec-fetch-site", site)], &[]),
                 None,
                 "{site}"
             );
@@ -160,15 +164,16 @@ mod tests {
         for origin in
             ["http://evil.example", "http://press.evil.example", "http://localhost", "https://10.0.0.7"]
         {
-            let words = from(origin, "press:8080").unwrap_or_default();
-            assert!(words.starts_with("a page of another host"), "{origin}: {words}");
+            let message = from(origin, "press:8080").unwrap_or_default();
+            assert!(message.starts_with("a page of another host"), "{origin}: {message}");
         }
         for origin in ["null", "", "press:8080", "http://", "http://[", "file://"] {
-            let words = from(origin, "press:8080").unwrap_or_default();
-            assert!(words.starts_with("a page of unknown origin"), "{origin}: {words}");
+            let message = from(origin, "press:8080").unwrap_or_default();
+            assert!(message.starts_with("a page of unknown origin"), "{origin}: {message}");
         }
-        let words = words(&[("host", "press"), ("sec-fetch-site", "cross-site")], &[]).unwrap_or_default();
-        assert!(words.starts_with("a page of another host"), "{words}");
+        let message =
+            rejection(&[("host", "press"), ("sec-fetch-site", "cross-site")], &[]).unwrap_or_default();
+        assert!(message.starts_with("a page of another host"), "{message}");
     }
 
     #[test]
@@ -187,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_name_that_anybody_could_make_lead_here_is_taken_with_https_or_when_it_is_allowed() {
-        let words_of = |origin: &str, host: &str| from(origin, host).unwrap_or_default();
+        let message_of = |origin: &str, host: &str| from(origin, host).unwrap_or_default();
         for host in [
             "evil.example:8080",
             "localhost.evil.example:8080",
@@ -196,8 +201,8 @@ mod tests {
             "a.internal.example",
             "a.notinternal",
         ] {
-            let words = words_of(&format!("http://{host}"), host);
-            assert_eq!(words.starts_with("a page whose host name"), host != "local.", "{host}: {words}");
+            let message = message_of(&format!("http://{host}"), host);
+            assert_eq!(message.starts_with("a page whose host name"), host != "local.", "{host}: {message}");
         }
         for host in
             ["press.plant.lan", "press.home.arpa", "a.localhost", "press.corp", "press.plant.internal"]
@@ -206,9 +211,9 @@ mod tests {
         }
         assert_eq!(from("https://press.example.com", "press.example.com"), None);
         let own = [("origin", "http://press.example.com:8080"), ("host", "press.example.com:8080")];
-        assert!(words(&own, &[]).is_some() && words(&own, &["other", "Press.Example.com"]).is_none());
+        assert!(rejection(&own, &[]).is_some() && rejection(&own, &["other", "Press.Example.com"]).is_none());
         let other = [("origin", "http://panel.example.com"), ("host", "press")];
-        assert!(words(&other, &["panel.example.com"]).is_none());
-        assert!(words(&other, &["example.com"]).is_some());
+        assert!(rejection(&other, &["panel.example.com"]).is_none());
+        assert!(rejection(&other, &["example.com"]).is_some());
     }
 }

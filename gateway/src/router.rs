@@ -1,4 +1,4 @@
-//! One HTTP request, from its headers to its response: checked, charged, routed, answered, counted.
+//! The life cycle of an HTTP request: validation, admission, dispatch, response and metrics.
 
 mod record;
 
@@ -52,28 +52,28 @@ use crate::{
     origin::{self, cors},
 };
 
-/// A request while it is served. Dropped unfinished when its client hangs up.
+/// A request in progress. It is dropped unfinished if its client disconnects.
 struct Exchange<'a> {
     shard: &'a Arc<Shard>,
     source: Source<'a>,
     state: RequestState,
-    /// Set once the request is past the routes that are free for all, also if its key is then rejected.
+    /// Set at authentication, even if the key is rejected. `None` on routes that bypass admission.
     caller: Option<Caller>,
     route: &'static str,
-    /// Whether it has a model run: then it can be among the last requests that are shown.
-    works: bool,
-    /// Its part of its caller's trace.
+    /// Whether the route can run a model, which makes the request eligible for the list of recent requests.
+    may_infer: bool,
+    /// The request's span in its caller's trace.
     span: Option<RequestSpan>,
-    /// Whether the client wants to know how its answer came about.
+    /// Whether the client requested the flight record.
     explains: bool,
-    /// Whether refusals have the form that OpenAI's clients read.
+    /// Whether errors use OpenAI's format.
     as_openai: bool,
-    /// Whether they have the field that TEI's clients read.
+    /// Whether errors include the field that TEI's clients read.
     as_tei: bool,
     /// The origin of a page that may read the response.
     allowed_origin: Option<HeaderValue>,
-    /// Whether a connection carries one request at a time: HTTP/2 has no header to close it by.
-    in_turn: bool,
+    /// Whether the connection is HTTP/1.x. HTTP/2 has no `Connection: close`.
+    is_http1: bool,
     finished: bool,
 }
 
@@ -81,22 +81,22 @@ struct Exchange<'a> {
 #[derive(Clone, Copy)]
 enum Source<'a> {
     Connection(&'a ConnGuard),
-    /// The store of jobs. The caller was authenticated and charged when it submitted the job.
+    /// The job store. The caller was authenticated and charged when it submitted the job.
     Job {
         caller: &'a Caller,
         timeout: Duration,
     },
 }
 
-/// Answers one request. Dropping the future cancels what it asked of the cluster.
-pub(crate) async fn answer(
+/// Serves one request. Dropping the future cancels its calls to the cluster.
+pub(crate) async fn respond(
     shard: &Arc<Shard>,
     guard: &ConnGuard,
     origin: &Origin,
     request: Request<Incoming>,
 ) -> Response<OutBody> {
     if grpc::is_grpc(request.headers()) {
-        // Over HTTP/1.1 it is refused, and its body left unread.
+        // gRPC over HTTP/1.1 is rejected without reading the body.
         let closes = request.version() < Version::HTTP_2;
         let response = grpc::answer(&shard.gateway, origin, request).await;
         guard.end(closes);
@@ -124,13 +124,13 @@ async fn exchange(
     head: &mut Parts,
     mut body: InBody,
 ) -> Response<OutBody> {
-    let is_question = head.method.is_safe();
+    let is_safe = head.method.is_safe();
     let path = head.uri.path().to_owned();
     let mut exchange = Exchange::new(shard, source, head, &body);
     let span = tracing::debug_span!("request", id = ?exchange.state.id, path);
     let outcome = match exchange.serve(head, &path, &mut body, origin).instrument(span).await {
-        // Work for a model that may still turn up is worth another try. Who asks what there is gets what is known.
-        Err(rejection) if !is_question => Err(rejection.known_so_far(&*shard.cluster)),
+        // Work for a model that may still appear is worth a retry. Read-only requests get the current state.
+        Err(rejection) if !is_safe => Err(rejection.known_so_far(&*shard.cluster)),
         outcome => outcome,
     };
     if !exchange.state.body_read && !exchange.state.broken {
@@ -157,13 +157,13 @@ impl<'a> Exchange<'a> {
             },
             caller: None,
             route: NO_ROUTE,
-            works: false,
+            may_infer: false,
             span: None,
             explains: explain::is_asked(&head.headers, &head.uri),
             as_openai: openai::is_ours(head.uri.path()),
             as_tei: false,
             allowed_origin: None,
-            in_turn: head.version < Version::HTTP_2,
+            is_http1: head.version < Version::HTTP_2,
             finished: false,
         }
     }
@@ -182,7 +182,7 @@ impl<'a> Exchange<'a> {
                 self.allowed_origin = cors::allowed_origin(page, &shared.config().allowed_origins);
             }
             framing::check(head, guard).inspect_err(|_| self.state.broken = true)?;
-            // Before authentication: browsers send no API key with it.
+            // Before authentication, since browsers send no API key with a preflight.
             if let Some(preflight) = self.allowed_origin.as_ref().and_then(|_| cors::preflight(head)) {
                 return Ok(preflight);
             }
@@ -190,7 +190,7 @@ impl<'a> Exchange<'a> {
         let mut route = Route::find(&head.method, path)?;
         let operation = route.operation;
         self.route = operation.label;
-        self.works = operation.works;
+        self.may_infer = operation.works;
         self.as_tei = operation.endpoint == Endpoint::Rerank(RerankApi::Tei);
         if operation.works {
             if let Some(model) = route.model() {
@@ -209,7 +209,7 @@ impl<'a> Exchange<'a> {
             {
                 stations.before_virtual_ip_check().await;
             }
-            return Ok(free(shard, operation, head, &self.state.id));
+            return Ok(serve_exempt(shard, operation, head, &self.state.id));
         }
         let config = shared.config();
         if operation.verb.acts() {
@@ -234,7 +234,7 @@ impl<'a> Exchange<'a> {
             Some(permission) => shared.auth.may(caller, permission, route.model()),
             None => Ok(()),
         };
-        // Whoever only looks at a model, or may not run it, takes nothing from those who run it.
+        // Only authorised inferences count against a model's rate limit.
         let model =
             route.model().filter(|_| operation.permission == Some(Permission::Infer) && permitted.is_ok());
         let is_model_paid = model.is_some();
@@ -260,25 +260,25 @@ impl<'a> Exchange<'a> {
             is_model_paid,
         };
         drop(config);
-        let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
+        let response = match jobs::later(&ctx, shard.services.jobs(), operation) {
             Some(later) => later.submit(&mut ctx, route.target.as_ref()).await?,
             None => handle(shard, ctx, route).await?,
         };
         Ok(match accepts {
-            Some(accepts) => compression::pack(answer, accepts, &shared.bodies),
-            None => answer,
+            Some(accepts) => compression::pack(response, accepts, &shared.bodies),
+            None => response,
         })
     }
 
-    /// Writes the head of the answer, and counts it.
+    /// Builds the final response with the common headers, and marks the request as finished.
     fn finish(&mut self, outcome: Result<HttpResponse, Rejection>, head: &mut Parts) -> Response<OutBody> {
         let reused = std::mem::take(&mut head.headers);
         self.finished = true;
         let (flight, mut response) = match outcome {
-            Ok(answer) => {
-                (self.explains.then(|| answer.flight.clone()).flatten(), answer.into_response(reused))
+            Ok(response) => {
+                (self.explains.then(|| response.flight.clone()).flatten(), response.into_response(reused))
             }
-            Err(rejection) => (rejection.flight(), self.refused(rejection)),
+            Err(rejection) => (rejection.flight(), self.error_response(rejection)),
         };
         let headers = response.headers_mut();
         if !self.state.left.is_empty() {
@@ -291,7 +291,7 @@ impl<'a> Exchange<'a> {
             cors::allow(headers, origin);
         }
         let closes = self.state.broken || !self.state.body_read;
-        if closes && self.in_turn {
+        if closes && self.is_http1 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if self.explains {
@@ -311,12 +311,12 @@ impl<'a> Exchange<'a> {
         response
     }
 
-    fn refused(&self, rejection: Rejection) -> Response<OutBody> {
+    fn error_response(&self, rejection: Rejection) -> Response<OutBody> {
         let request_id = self.state.id.to_str().unwrap_or_default();
         let route = self.route;
         let code = rejection.name();
         let reason = rejection.message();
-        // What the client did wrong is its own affair; a defect of ours is somebody's work.
+        // Only internal errors need an operator's attention.
         if rejection.name() == FaultCode::Internal.name() {
             tracing::error!(request_id, route, code, reason, "internal error");
         } else {
@@ -334,7 +334,8 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// Calls the route's handler. All but `infer::answer`, where an allocation counts, return boxed futures (ARCHITECTURE.md).
+/// Calls the route's handler. All return boxed futures except `infer::answer`, where an allocation matters (see
+/// ARCHITECTURE.md).
 async fn handle(
     shard: &Arc<Shard>,
     mut ctx: RequestContext<'_>,
@@ -394,13 +395,13 @@ async fn handle(
         Endpoint::Docs => Ok(openapi::page()),
         Endpoint::Page => web_ui::file(ctx.head),
         Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {
-            Ok(free(shard, operation, ctx.head, &ctx.state.id))
+            Ok(serve_exempt(shard, operation, ctx.head, &ctx.state.id))
         }
     }
 }
 
-/// Answers what no limit holds back.
-fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) -> HttpResponse {
+/// Serves the health and metrics routes, which bypass authentication and limits.
+fn serve_exempt(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) -> HttpResponse {
     let query = head.uri.query();
     match operation.endpoint {
         Endpoint::Metrics => {
@@ -443,14 +444,14 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
         }
         Endpoint::Health => health::health(&shard.shared.checks(&*shard.cluster), id),
         Endpoint::Ready => {
-            let asked = ProbeQuery::of(query);
-            let checks = if asked.is_for_virtual_ip {
+            let probe = ProbeQuery::of(query);
+            let checks = if probe.is_for_virtual_ip {
                 let stations = shard.services.stations().and_then(|stations| stations.virtual_ip_check());
                 shard.shared.virtual_ip_checks(&*shard.cluster, stations)
             } else {
                 shard.shared.checks(&*shard.cluster)
             };
-            health::ready(&checks, &asked, id)
+            health::ready(&checks, &probe, id)
         }
         _ => health::live(&ProbeQuery::of(query)),
     }

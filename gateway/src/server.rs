@@ -1,4 +1,4 @@
-//! The server: sockets first, then one thread per shard, then an orderly end.
+//! The server: binds the sockets, runs one thread per shard, and shuts down gracefully.
 
 use std::{
     io,
@@ -27,55 +27,55 @@ use crate::{
     router,
 };
 
-/// Connections that may wait to be accepted: a burst of a whole line's machines after a power cut.
+/// The listen backlog, sized for all machines of a line reconnecting after a power cut.
 const BACKLOG: i32 = 1024;
 
-/// Why the gateway cannot open, or did not stay open.
+/// An error that prevents the gateway from starting, or stops it.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    /// Somebody else has the port.
+    /// The port is already in use.
     #[error(
         "{address} ({setting}) is already in use: another gateway or service listens there; stop it, or choose \
          another address (port 0 takes a free one)"
     )]
     PortTaken {
-        /// The setting that asks for it: `http` or `grpc`.
+        /// The setting that names the address: `http` or `grpc`.
         setting: &'static str,
-        /// The address asked for.
+        /// The configured address.
         address: SocketAddr,
     },
-    /// The address cannot be listened on.
+    /// Binding or listening failed for another reason.
     #[error(
         "cannot listen on {address} ({setting}): {source}; check that the address is one of this machine's"
     )]
     Listen {
-        /// The setting that asks for it: `http` or `grpc`.
+        /// The setting that names the address: `http` or `grpc`.
         setting: &'static str,
-        /// The address asked for.
+        /// The configured address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A shard could not be started.
     #[error("shard {shard} of the gateway could not start: {reason}")]
     Start {
-        /// Which, from 0.
+        /// The shard's zero-based index.
         shard: usize,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// A shard ended by a panic. The others were stopped in order.
+    /// A shard panicked. The others were shut down gracefully.
     #[error("shard {shard} of the gateway ended with an internal error; see the log")]
     Panicked {
-        /// Which, from 0.
+        /// The shard's zero-based index.
         shard: usize,
     },
 }
 
-/// A gateway whose sockets are open; [`GatewayServer::serve`] starts to answer.
+/// A gateway whose sockets are bound. [`GatewayServer::serve`] starts accepting connections.
 ///
-/// Each shard has a thread, a single-threaded runtime, a listener on the shared port and a cluster of its own,
-/// made on that thread, within that runtime, by the factory.
+/// Each shard has a thread, a single-threaded runtime, a listener on the shared port and its own [`Cluster`], which the
+/// factory creates on that thread and within that runtime.
 pub struct GatewayServer {
     http: Port,
     grpc: Option<Port>,
@@ -83,14 +83,14 @@ pub struct GatewayServer {
     cluster: MakeCluster,
 }
 
-/// Makes the cluster of the shard with the given number, or says why it cannot.
+/// Creates the cluster handle for the shard with the given index.
 type MakeCluster = Box<dyn Fn(usize) -> Result<Arc<dyn Cluster>, String> + Send + Sync>;
 
 impl GatewayServer {
-    /// Opens the sockets. `cluster` makes the cluster of the shard with the given number.
+    /// Binds the sockets. `cluster` creates the cluster handle for the shard with the given index.
     ///
     /// # Errors
-    /// The port is taken, or the address is not this machine's.
+    /// The port is in use, or the address does not belong to this machine.
     pub fn bind<C, F>(config: GatewayConfig, cluster: F) -> Result<Self, GatewayError>
     where
         C: Cluster,
@@ -99,7 +99,7 @@ impl GatewayServer {
         Self::bind_shared(Services::new(Shared::new(config)), cluster)
     }
 
-    /// The same with limits and counters that something else already uses, such as a
+    /// Like [`GatewayServer::bind`], but shares limits and counters with other users of `services`, such as a
     /// [`GatewayRpc`](lineside_gateway_rpc::quic::GatewayRpc).
     ///
     /// # Errors
@@ -117,13 +117,13 @@ impl GatewayServer {
         Ok(Self { http, grpc, services, cluster })
     }
 
-    /// Where the gateway listens; with the real port when 0 was asked for.
+    /// Returns the listening address, with the assigned port if port 0 was configured.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.http.address
     }
 
-    /// Where only gRPC is served, when that is set; with the real port when 0 was asked for.
+    /// Returns the address of the gRPC-only listener, if any, with the assigned port if port 0 was configured.
     #[must_use]
     pub fn grpc_address(&self) -> Option<SocketAddr> {
         self.grpc.as_ref().map(|port| port.address)
@@ -135,13 +135,14 @@ impl GatewayServer {
         Arc::clone(&self.services.shared)
     }
 
-    /// Answers until `shutdown`; then says for the time of `notice` that it is not ready, takes no new connection,
-    /// finishes what runs within `drain_max`, and closes.
+    /// Serves requests until `shutdown` is cancelled.
     ///
-    /// Dropping the future gives the same order, without waiting for its end.
+    /// The gateway then reports that it is not ready for the `notice` period, stops accepting connections, drains
+    /// requests for at most `drain_max`, and closes. Dropping the future starts the same shutdown without waiting for
+    /// it.
     ///
     /// # Errors
-    /// A shard could not start or ended by a defect; the others are stopped.
+    /// A shard failed to start or panicked. The others are stopped.
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), GatewayError> {
         let leaving = shutdown.child_token();
         let _stop_on_drop = leaving.clone().drop_guard();
@@ -157,17 +158,17 @@ impl GatewayServer {
             let services = Arc::clone(&self.services);
             let leaving = leaving.clone();
             let run = move || {
-                // Fails only when `serve` was dropped, and then nobody wants to know.
+                // Fails only if `serve` was dropped, in which case the result is not needed.
                 drop(done.send(run_shard(shard, sockets, &cluster, services, leaving)));
             };
             let started = thread::Builder::new().name(format!("lineside-http-{shard}")).spawn(run);
             started.map_err(|error| GatewayError::Start { shard, reason: error.to_string() })?;
-            shards.push(until_ended(shard, ended));
+            shards.push(join_shard(shard, ended));
         }
-        // Its sockets close with the listeners.
+        // The handover's sockets must close with the listeners.
         drop(handover);
         if let Some(jobs) = self.services.jobs().cloned() {
-            // Behind the last shard.
+            // The job thread takes the index after the last shard.
             let shard = shards.len();
             let (done, ended) = oneshot::channel();
             let services = Arc::clone(&self.services);
@@ -175,7 +176,7 @@ impl GatewayServer {
             let run = move || drop(done.send(run_jobs(shard, &cluster, services, leaving, jobs)));
             let started = thread::Builder::new().name("lineside-jobs-run".to_owned()).spawn(run);
             started.map_err(|error| GatewayError::Start { shard, reason: error.to_string() })?;
-            shards.push(until_ended(shard, ended));
+            shards.push(join_shard(shard, ended));
         }
         let mut outcome = Ok(());
         while let Some(ended) = shards.next().await {
@@ -188,15 +189,15 @@ impl GatewayServer {
     }
 }
 
-/// What became of a thread.
-async fn until_ended(
+/// Waits for a thread's result. A dropped sender means that it panicked.
+async fn join_shard(
     shard: usize,
     ended: oneshot::Receiver<Result<(), GatewayError>>,
 ) -> Result<(), GatewayError> {
     ended.await.unwrap_or(Err(GatewayError::Panicked { shard }))
 }
 
-/// The thread that runs jobs. Like a shard it has connections of its own to the nodes, so that it holds up nobody.
+/// Runs the job thread. Like a shard, it has its own connections to the nodes, so that jobs do not delay requests.
 fn run_jobs(
     shard: usize,
     cluster: &MakeCluster,
@@ -229,7 +230,7 @@ fn run_shard(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed(error.to_string()))?;
     runtime.block_on(async {
-        let listeners = sockets.watched().map_err(|error| failed(error.to_string()))?;
+        let listeners = sockets.register().map_err(|error| failed(error.to_string()))?;
         let cluster = cluster(shard).map_err(failed)?;
         let is_first = shard == 0;
         let shard = Shard::new(cluster, services, leaving);
@@ -250,13 +251,13 @@ struct Port {
 }
 
 impl Port {
-    fn open(setting: &'static str, asked: SocketAddr, shards: u32) -> Result<Self, GatewayError> {
+    fn open(setting: &'static str, requested: SocketAddr, shards: u32) -> Result<Self, GatewayError> {
         let failed = |source: io::Error| match source.kind() {
-            io::ErrorKind::AddrInUse => GatewayError::PortTaken { setting, address: asked },
-            _ => GatewayError::Listen { setting, address: asked, source },
+            io::ErrorKind::AddrInUse => GatewayError::PortTaken { setting, address: requested },
+            _ => GatewayError::Listen { setting, address: requested, source },
         };
-        // Without a shared port nobody else's socket fits beside it, so this finds out whether the port is taken.
-        let first = listen(asked, false).map_err(failed)?;
+        // Bind without `SO_REUSEPORT` first, which fails if another process has the port.
+        let first = listen(requested, false).map_err(failed)?;
         let address = first.local_addr().map_err(failed)?;
         let listeners = match shards {
             1 => vec![first],
@@ -269,7 +270,7 @@ impl Port {
     }
 }
 
-/// The sockets of one shard, before its runtime knows them.
+/// The sockets of one shard, before they are registered with its runtime.
 struct Sockets {
     http: TcpListener,
     grpc: Option<TcpListener>,
@@ -278,7 +279,7 @@ struct Sockets {
 }
 
 impl Sockets {
-    fn watched(self) -> io::Result<accept::Listeners> {
+    fn register(self) -> io::Result<accept::Listeners> {
         let grpc = self.grpc.map(tokio::net::TcpListener::from_std).transpose()?;
         let http = tokio::net::TcpListener::from_std(self.http)?;
         Ok(accept::Listeners { http, grpc, http_port: self.http_port, handover: self.handover })

@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the binary: `gateway/web`.
+//! Serves the web UI's files from `gateway/web`, which are embedded in the binary.
 
 use std::{io::Write as _, sync::OnceLock};
 
@@ -17,22 +17,22 @@ const STYLE: &str = "text/css; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
 const PNG: &str = "image/png";
 
-/// What a browser may do for the page: run its files, ask this gateway, and show pictures that somebody chose. Texts never
-/// become markup, whatever the page's code does with them.
+/// The Content Security Policy. It allows the UI's own files, requests to this gateway, and images that the user
+/// selects. Trusted Types ensure that no string becomes markup, whatever the scripts do.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
                       form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
                       trusted-types 'none'";
 
-/// Where the page names its modules, so that a browser fetches all of them at once.
+/// The placeholder for the module preload links.
 const MODULES: &str = "<!-- modules -->";
 
 /// The modules that a browser fetches only for its own language.
 const TRANSLATIONS: [&str; 2] = ["de.js", "zh.js"];
 
-/// What the names of the modules begin with that a browser fetches only when an engineer opens the setup.
+/// The name prefix of the modules that are fetched only when an engineer opens the setup.
 const ON_DEMAND: &str = "setup";
 
-/// Tells the page to say that the times it shows are those of an unoptimised binary.
+/// Makes the UI warn that its timings come from an unoptimised binary.
 const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
 
 macro_rules! files {
@@ -117,7 +117,7 @@ macro_rules! samples {
     };
 }
 
-/// A good and a bad part for each sample model. A browser fetches one only when somebody tries it.
+/// A good and a bad part for each sample model. They are fetched only when the user selects one.
 const SAMPLES: [(&str, &str, &[u8]); 4] = samples![
     "surface-defects-ok.png": "surface-defects/ok-00.png",
     "surface-defects-nok.png": "surface-defects/scratch-00.png",
@@ -133,8 +133,8 @@ fn all_files() -> impl Iterator<Item = (&'static str, &'static str, &'static [u8
 struct File {
     media: &'static str,
     plain: Bytes,
-    packed: Bytes,
-    /// Names these contents: a browser that has them asks whether they are still those.
+    gzipped: Bytes,
+    /// The entity tag, with which browsers revalidate their copy.
     tag: HeaderValue,
 }
 
@@ -142,21 +142,21 @@ impl File {
     fn new(media: &'static str, contents: &[u8]) -> Self {
         let hash = digest(&SHA256, contents);
         let tag: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-        let mut packer = GzEncoder::new(Vec::new(), Compression::best());
-        packer.write_all(contents).expect("writing to memory does not fail");
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        encoder.write_all(contents).expect("writing to memory does not fail");
         Self {
             media,
             plain: Bytes::copy_from_slice(contents),
-            packed: packer.finish().expect("writing to memory does not fail").into(),
+            gzipped: encoder.finish().expect("writing to memory does not fail").into(),
             tag: HeaderValue::try_from(format!("\"{tag}\"")).expect("digits are legal"),
         }
     }
 }
 
-/// Each is packed when it is first asked for, which takes a millisecond at most.
-static PACKED: [OnceLock<File>; FILES.len() + SAMPLES.len()] = [const { OnceLock::new() }; _];
+/// Each file is compressed on its first request, which takes a millisecond at most.
+static CACHE: [OnceLock<File>; FILES.len() + SAMPLES.len()] = [const { OnceLock::new() }; _];
 
-/// The page itself, or the file of it that the path names.
+/// Serves the file that the path names, or the index page at `/`.
 ///
 /// # Errors
 /// 404: there is no such file.
@@ -171,7 +171,7 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
         let headers = vec![(header::LOCATION, HeaderValue::from_static("../"))];
         return Ok(HttpResponse { headers, ..HttpResponse::text(StatusCode::FOUND, "", Bytes::new()) });
     }
-    let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {
+    let File { media, plain, gzipped, tag } = CACHE[at].get_or_init(|| match at {
         0 => {
             let head = modules() + UNOPTIMISED;
             File::new(media, String::from_utf8_lossy(contents).replace(MODULES, &head).as_bytes())
@@ -180,34 +180,35 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
     });
     let headers = [
         (header::ETAG, tag.clone()),
-        // Asked for again each time, since another release may be served.
+        // Always revalidate, since an upgrade can change the file.
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
         (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (header::VARY, HeaderValue::from_static("accept-encoding")),
     ];
-    let is_known = head.headers.get_all(header::IF_NONE_MATCH).iter().any(|known| knows(known, tag));
-    let takes_packed = compression::accepted(&head.headers).takes_gzip();
-    let mut answer = match (is_known, takes_packed) {
+    let is_cached = head.headers.get_all(header::IF_NONE_MATCH).iter().any(|known| matches_etag(known, tag));
+    let accepts_gzip = compression::accepted(&head.headers).takes_gzip();
+    let mut response = match (is_cached, accepts_gzip) {
         (true, _) => HttpResponse::text(StatusCode::NOT_MODIFIED, "", Bytes::new()),
-        (false, true) => HttpResponse::text(StatusCode::OK, media, packed.clone()),
+        (false, true) => HttpResponse::text(StatusCode::OK, media, gzipped.clone()),
         (false, false) => HttpResponse::text(StatusCode::OK, media, plain.clone()),
     };
-    answer.headers.extend(headers);
-    if takes_packed && !is_known {
-        answer.headers.push((header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
+    response.headers.extend(headers);
+    if accepts_gzip && !is_cached {
+        response.headers.push((header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Whether a browser has these contents already. A proxy that packed them anew marks their name as weak.
-fn knows(known: &HeaderValue, tag: &HeaderValue) -> bool {
+/// Returns whether an `If-None-Match` value matches `tag`. Weak tags match too, since a proxy that recompresses the
+/// file weakens its tag.
+fn matches_etag(known: &HeaderValue, tag: &HeaderValue) -> bool {
     let known = known.to_str().unwrap_or_default().split(',');
     known.map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag)
 }
 
-/// Has a browser fetch the modules of the first load side by side: it would find one after the other.
+/// Returns preload links for the initial modules, which a browser would otherwise discover one by one.
 fn modules() -> String {
     let names = FILES
         .iter()
@@ -224,8 +225,8 @@ mod tests {
 
     use super::*;
 
-    /// The first load, in bytes: it comes within a moment over a factory's radio, too. Samples are fetched when chosen.
-    const PACKED_BYTES_MAX: usize = 150_000;
+    /// The size budget of the first load, which must be quick even on factory Wi-Fi. It excludes the samples.
+    const GZIPPED_BYTES_MAX: usize = 150_000;
 
     fn get(path: &str, headers: &[(HeaderName, &str)]) -> Result<HttpResponse, Rejection> {
         let mut request = http::Request::get(path);
@@ -235,7 +236,7 @@ mod tests {
         file(&request.body(()).expect("a request").into_parts().0)
     }
 
-    /// The modules that a browser needs before it runs this one, and the module itself.
+    /// Returns `entry` and its transitive static imports.
     fn imported_by(entry: &'static str) -> Vec<&'static str> {
         let (mut all, mut waiting) = (Vec::new(), vec![entry]);
         while let Some(name) = waiting.pop() {
@@ -258,7 +259,7 @@ mod tests {
             .map(|(at, (name, ..))| {
                 let path = if at == 0 { "/".to_owned() } else { format!("/page/{name}") };
                 assert_eq!(get(&path, &[]).expect("it is there").status, StatusCode::OK, "{path}");
-                PACKED[at].get().expect("it was asked for").packed.len()
+                CACHE[at].get().expect("it was asked for").gzipped.len()
             })
             .collect();
         let (first, setup) = (imported_by("main.js"), imported_by("setup.js"));
@@ -267,8 +268,8 @@ mod tests {
         common.retain(|((name, media, _), _)| *media != SCRIPT || first.contains(name));
         let largest = translations.iter().map(|(_, size)| size).max();
         let bytes: usize = common.iter().map(|(_, size)| size).chain(largest).sum();
-        assert!(bytes < PACKED_BYTES_MAX, "{bytes} bytes");
-        let page = std::str::from_utf8(&PACKED[0].get().expect("it was asked for").plain).expect("a text");
+        assert!(bytes < GZIPPED_BYTES_MAX, "{bytes} bytes");
+        let page = std::str::from_utf8(&CACHE[0].get().expect("it was asked for").plain).expect("a text");
         for (name, media, contents) in FILES {
             let text = std::str::from_utf8(contents).expect("a text");
             let is_named = page.contains(&format!("\"page/{name}\""));
@@ -283,7 +284,7 @@ mod tests {
     fn a_browser_that_has_a_file_is_not_sent_it_again() {
         let first = get("/page/main.js", &[(header::ACCEPT_ENCODING, "gzip, br")]).expect("a file");
         let header =
-            |answer: &HttpResponse, name| answer.headers.iter().find(|(own, _)| own == name).cloned();
+            |response: &HttpResponse, name| response.headers.iter().find(|(own, _)| own == name).cloned();
         assert!(header(&first, &header::CONTENT_ENCODING).is_some());
         let (_, tag) = header(&first, &header::ETAG).expect("a tag");
         let tag = tag.to_str().expect("a text");

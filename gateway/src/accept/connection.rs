@@ -1,4 +1,4 @@
-//! One connection, from its first bytes to its end.
+//! Detects the protocol of a connection, and serves it until it closes.
 //!
 //! ```text
 //!  first bytes    0x16 ─► handshake ─ ALPN ─┬─ h2 ───────► HTTP/2
@@ -33,65 +33,63 @@ use lineside_gateway_rpc::services::Shard;
 use tokio::{net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::turn_away;
+use super::reject;
 use crate::{
     conn_guard::{
-        ConnGuard, HEAD_BYTES_MAX, Patience, Protocol, SILENT_AT_CLOSE, Socket, WatchedStream,
+        ConnGuard, FIRST_BYTE_GRACE, HEAD_BYTES_MAX, Protocol, Socket, Timeouts, WatchedStream,
         streams::{Sliced, Streams},
     },
     router,
 };
 
-/// The buffer of a connection: a whole head, and pieces of a body. It bounds what an idle attacker can hold.
+/// The buffer size of a connection: a whole request head plus body chunks. It bounds what an idle attacker can hold.
 const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
 
-/// The pause before a second look at a connection whose first bytes say too little: `P` begins `POST` and HTTP/2's
-/// preface. Clients send either at once, so hardly anybody ever waits for it.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// The delay before peeking again at ambiguous first bytes: `P` starts both `POST` and the HTTP/2 preface. Clients send
+/// either in one piece, so this is rarely needed.
+const PEEK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Requests that run side by side on one connection. More wait at the client, which knows it.
+/// The maximum number of concurrent streams per connection. It is advertised, so further requests queue at the client.
 const STREAMS_MAX: u32 = 128;
 
-/// What a client may send on one stream before it is read, in bytes: a tensor of 600 KB comes in one go.
+/// The flow control window of a stream, in bytes. A 600 KB tensor needs no window update.
 const STREAM_WINDOW: u32 = 1 << 20;
 
-/// The same for all streams of a connection together: two such tensors. It is what a connection can make the gateway hold
-/// that nobody has read yet, beside what counts as bodies.
+/// The flow control window of a connection, in bytes: two 600 KB tensors. It bounds the unread data that a connection
+/// can make the gateway buffer outside the memory budget.
 const CONNECTION_WINDOW: u32 = 2 << 20;
 
-/// Longest frame that is taken, in bytes: four times the least, and so a quarter of the frames of a tensor.
+/// The maximum frame size: four times the protocol's minimum, so a tensor needs a quarter as many frames.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
-/// What one stream holds of its answer beside the answer itself, in bytes: a few slices, so that writing never waits
-/// for the next one.
+/// The send buffer size of a stream: a few slices, so that writing never waits for the next one.
 const SEND_BYTES_MAX: usize = 256 << 10;
 
-/// Streams that were reset before the gateway has even seen them. Above it the connection ends (CVE-2023-44487).
+/// The connection is closed if the client resets more streams than this before they are accepted (CVE-2023-44487).
 const RESETS_MAX: usize = 20;
 
-/// Streams that the gateway itself resets for errors of the client. Above it the connection ends.
+/// The connection is closed if the gateway resets more streams than this for client errors.
 const ERRORS_MAX: usize = 128;
 
-/// How often an HTTP/2 client must show that it is there. A machine that lost its cable is noticed after this and
-/// the timeout of [`Socket::prepare_for_pings`], whether or not a request runs.
-const PING_EVERY: Duration = Duration::from_secs(20);
+/// The HTTP/2 keep-alive interval. An unplugged machine is detected after this plus the timeout of
+/// [`Socket::prepare_for_pings`], whether or not a request is in flight.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 
-/// How long it may take for that. A slow client first has to read the megabytes in its socket's buffer.
-const PING_MAX: Duration = Duration::from_secs(120);
+/// The timeout for a ping's acknowledgement. A slow client first has to read the megabytes in its socket's buffer.
+const PING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long a client has to take leave after it was told that the connection ends and nothing of its runs.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
+/// How long a client without open streams has to close the connection after a GOAWAY.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a port serves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Serves {
-    /// Everything.
     All,
-    /// Only health checks, for this reason.
+    /// Only health checks. Other requests are rejected with this reason.
     Probes(&'static str),
-    /// Only gRPC; everything is at this port.
+    /// Only gRPC.
     Grpc {
-        /// The port of `listen`.
+        /// The port that serves all protocols.
         http: u16,
     },
 }
@@ -102,12 +100,12 @@ pub(super) struct AcceptedConn {
     pub(super) peer: SocketAddr,
     pub(super) serves: Serves,
     pub(super) shard: Arc<Shard>,
-    /// The order to close, after the notice.
+    /// Signals a graceful close, after the notice period.
     pub(super) closing: CancellationToken,
-    pub(super) place: Connection,
+    pub(super) permit: Connection,
 }
 
-/// What a connection begins with.
+/// The protocol that a connection starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Opening {
     Tls,
@@ -116,11 +114,11 @@ enum Opening {
 }
 
 impl Opening {
-    /// What these bytes begin; `None` when they are too few to say.
+    /// Detects the protocol from the first bytes, or returns `None` if more are needed.
     fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [] | [b'P'] | [b'P', b'R'] => None,
-            // The type of a record that holds a handshake.
+            // The content type of a TLS handshake record.
             [0x16, ..] => Some(Self::Tls),
             [b'P', b'R', b'I', ..] => Some(Self::Http2),
             _ => Some(Self::Http1),
@@ -128,73 +126,73 @@ impl Opening {
     }
 }
 
-/// Looks at the first bytes, and leaves them where they are. `None` when none come in time.
-async fn opening(stream: &TcpStream, patience: &Patience) -> Option<Opening> {
+/// Detects the protocol by peeking at the first bytes. Returns `None` on a timeout or disconnect.
+async fn detect_protocol(stream: &TcpStream, timeouts: &Timeouts) -> Option<Opening> {
     let mut first = [0; 3];
-    let mut look_until = Instant::now() + patience.first_byte;
+    let mut deadline = Instant::now() + timeouts.first_byte;
     let mut got = 0;
     loop {
-        let looked = tokio::time::timeout_at(look_until, stream.peek(&mut first)).await;
-        let seen = looked.ok()?.ok().filter(|seen| *seen > 0)?;
+        let peeked = tokio::time::timeout_at(deadline, stream.peek(&mut first)).await;
+        let seen = peeked.ok()?.ok().filter(|seen| *seen > 0)?;
         if let Some(opening) = Opening::of(&first[..seen]) {
             return Some(opening);
         }
         if got == 0 {
-            look_until = Instant::now() + patience.head;
+            deadline = Instant::now() + timeouts.head;
         }
         got = seen;
-        if look_until <= Instant::now() {
+        if deadline <= Instant::now() {
             return None;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(PEEK_INTERVAL).await;
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(super) async fn serve(accepted: AcceptedConn) {
-    // Small answers must not wait for more to come.
+    // Disable Nagle's algorithm, which would delay small responses.
     drop(accepted.stream.set_nodelay(true));
-    let (patience, tls_only) = {
+    let (timeouts, tls_only) = {
         let config = accepted.shard.shared.config();
-        (Patience::from(&**config), config.tls_only)
+        (Timeouts::from(&**config), config.tls_only)
     };
-    let gives_up = async {
+    let grace_expired = async {
         accepted.closing.cancelled().await;
-        tokio::time::sleep(SILENT_AT_CLOSE).await;
+        tokio::time::sleep(FIRST_BYTE_GRACE).await;
     };
     let opening = tokio::select! {
-        opening = opening(&accepted.stream, &patience) => opening,
-        () = gives_up => None,
+        opening = detect_protocol(&accepted.stream, &timeouts) => opening,
+        () = grace_expired => None,
     };
     let address = accepted.peer.ip();
     let plain = Origin { address, certificate: None };
     match (opening, &accepted.shard.shared.tls) {
         (None, _) => {}
-        (Some(Opening::Tls), Some(_)) => Box::pin(encrypted(accepted, patience)).await,
+        (Some(Opening::Tls), Some(_)) => Box::pin(serve_tls(accepted, timeouts)).await,
         (Some(Opening::Tls), None) => {
             tracing::debug!(%address, "client attempted TLS, but HTTPS is off");
         }
         (Some(_), _) if tls_only => {
             let text = "this gateway takes only HTTPS: write https:// instead of http://";
-            turn_away(accepted.stream, &Rejection::bad_request(text)).await;
+            reject(accepted.stream, &Rejection::bad_request(text)).await;
         }
         (Some(Opening::Http1), _) => {
-            let (conn, stream) = HttpConn::of(accepted, patience, plain);
+            let (conn, stream) = HttpConn::of(accepted, timeouts, plain);
             conn.http1(Socket::Plain(stream)).await;
         }
         (Some(Opening::Http2), _) => {
-            let (conn, stream) = HttpConn::of(accepted, patience, plain);
+            let (conn, stream) = HttpConn::of(accepted, timeouts, plain);
             Box::pin(conn.http2(Socket::Plain(stream))).await;
         }
     }
 }
 
-async fn encrypted(accepted: AcceptedConn, patience: Patience) {
+async fn serve_tls(accepted: AcceptedConn, timeouts: Timeouts) {
     let Some(tls) = &accepted.shard.shared.tls else { return };
     let tls = Arc::clone(tls);
     let address = accepted.peer.ip();
     let origin = Origin { address, certificate: None };
-    let (mut conn, stream) = HttpConn::of(accepted, patience, origin);
+    let (mut conn, stream) = HttpConn::of(accepted, timeouts, origin);
     let encrypted = match tls.accept(stream).await {
         Ok(encrypted) => encrypted,
         Err(error) => {
@@ -213,39 +211,39 @@ struct HttpConn {
     shard: Arc<Shard>,
     serves: Serves,
     origin: Origin,
-    patience: Patience,
+    timeouts: Timeouts,
     closing: CancellationToken,
-    place: Connection,
+    permit: Connection,
 }
 
 impl HttpConn {
-    fn of(accepted: AcceptedConn, patience: Patience, origin: Origin) -> (Self, TcpStream) {
-        let AcceptedConn { stream, serves, shard, closing, place, .. } = accepted;
-        (Self { shard, serves, origin, patience, closing, place }, stream)
+    fn of(accepted: AcceptedConn, timeouts: Timeouts, origin: Origin) -> (Self, TcpStream) {
+        let AcceptedConn { stream, serves, shard, closing, permit, .. } = accepted;
+        (Self { shard, serves, origin, timeouts, closing, permit }, stream)
     }
 
     async fn http1(self, socket: Socket) {
-        let stream = WatchedStream::new(socket, Protocol::Http1, self.patience, self.place);
+        let stream = WatchedStream::new(socket, Protocol::Http1, self.timeouts, self.permit);
         let guard = stream.guard();
         let service = service_fn(|request| {
             let shard = &self.shard;
             let guard = &guard;
             let origin = &self.origin;
-            // At once: hyper reads on before it polls the request, and must not find the head's timeout running.
+            // Before the future: hyper reads again before polling it, and the head timeout must have stopped by then.
             guard.begin();
             async move {
-                // hyper copies the service's future, and this one has 8 KB. Allocated first, it is built in place.
-                let answer =
-                    Box::write(Box::new_uninit(), answer(shard, self.serves, guard, origin, request));
-                let response = Box::into_pin(answer).await;
+                // hyper copies the service's future, and this one is 8 KB. Allocating first builds it in place.
+                let future =
+                    Box::write(Box::new_uninit(), respond(shard, self.serves, guard, origin, request));
+                let response = Box::into_pin(future).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     guard.upgraded();
                 }
                 Ok::<_, Infallible>(response.map(|body| guard.outgoing(body)))
             }
         });
-        // Every wait is watched by `WatchedStream`, so hyper's own time for a head is off. Headers are counted by `framing`:
-        // with `max_headers`, hyper fills two arrays of that length for each request.
+        // `WatchedStream` enforces all timeouts, so hyper's header timeout is off. `framing` counts the headers,
+        // because with `max_headers` hyper fills two arrays of that length for each request.
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(None)
@@ -254,70 +252,70 @@ impl HttpConn {
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut serving = std::pin::pin!(serving);
-        let ended = match until_closing(serving.as_mut(), &self.closing).await {
-            Some(ended) => ended,
+        let result = match until_closing(serving.as_mut(), &self.closing).await {
+            Some(result) => result,
             None => {
                 serving.as_mut().graceful_shutdown();
-                // hyper lets go of idle connections, but not of those that have never been used.
+                // hyper closes idle connections, but not those that have never been used.
                 tokio::select! {
-                    ended = serving => ended,
+                    result = serving => result,
                     () = guard.stays_silent() => return,
                 }
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::trace!(peer = %self.origin.address, %error, "a connection ended early");
         }
     }
 
     async fn http2(self, socket: Socket) {
-        let Self { shard, serves, origin, patience, closing, place } = self;
+        let Self { shard, serves, origin, timeouts, closing, permit } = self;
         socket.prepare_for_pings();
-        let stream = WatchedStream::new(socket, Protocol::Http2, patience, place);
+        let stream = WatchedStream::new(socket, Protocol::Http2, timeouts, permit);
         let guard = stream.guard();
-        let streams = Streams::new(patience.write);
+        let streams = Streams::new(timeouts.write);
         let address = origin.address;
         let common = Arc::new((shard, guard, origin));
         let service = service_fn(move |request| {
             let common = Arc::clone(&common);
             async move {
                 let (shard, guard, origin) = &*common;
-                // On the heap: hyper moves this around before it runs it.
-                let response = Box::pin(answer(shard, serves, guard, origin, request)).await;
+                // Boxed, because hyper moves the future several times before polling it.
+                let response = Box::pin(respond(shard, serves, guard, origin, request)).await;
                 Ok::<_, Infallible>(response.map(Sliced::new))
             }
         });
         let serving = http2_settings(streams.clone()).serve_connection(TokioIo::new(stream), service);
         let mut serving = std::pin::pin!(serving);
-        let ended = tokio::select! {
-            ended = serving.as_mut() => Some(ended),
-            () = streams.idle(patience.keep_alive) => None,
+        let result = tokio::select! {
+            result = serving.as_mut() => Some(result),
+            () = streams.idle(timeouts.keep_alive) => None,
             () = closing.cancelled() => None,
-            () = streams.cut() => return tracing::debug!(
+            () = streams.aborted() => return tracing::debug!(
                 %address,
                 "closing connection: the client reset too many streams or read too slowly"
             ),
         };
-        let ended = match ended {
-            Some(ended) => ended,
+        let result = match result {
+            Some(result) => result,
             None => {
-                // What runs is finished; then a client that does not take leave is left.
+                // Drain the open streams, then drop the connection if the client does not close it.
                 serving.as_mut().graceful_shutdown();
                 tokio::select! {
-                    ended = serving => ended,
-                    () = streams.idle(GOODBYE_MAX) => return,
-                    () = streams.cut() => return,
+                    result = serving => result,
+                    () = streams.idle(CLOSE_TIMEOUT) => return,
+                    () = streams.aborted() => return,
                 }
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::trace!(peer = %address, %error, "a connection ended early");
         }
-        streams.ended().await;
+        streams.join().await;
     }
 }
 
-/// Drives an HTTP/1.1 connection to its end; `None` when the order to close comes first.
+/// Drives an HTTP/1.1 connection to completion. Returns `None` if `closing` is cancelled first.
 async fn until_closing<F: Future>(
     mut serving: Pin<&mut F>,
     closing: &CancellationToken,
@@ -329,7 +327,7 @@ async fn until_closing<F: Future>(
         let is_registered = waker.is_some();
         let waker = waker.get_or_insert_with(|| self_wake::skippable(cx.waker()));
         match serving.as_mut().poll(&mut Context::from_waker(waker)) {
-            Poll::Ready(ended) => Poll::Ready(Some(ended)),
+            Poll::Ready(result) => Poll::Ready(Some(result)),
             Poll::Pending if is_registered && !closing.is_cancelled() => Poll::Pending,
             Poll::Pending => cancelled.as_mut().poll(cx).map(|()| None),
         }
@@ -349,12 +347,12 @@ fn http2_settings(streams: Streams) -> http2::Builder<Streams> {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_send_buf_size(SEND_BYTES_MAX)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_MAX);
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT);
     builder
 }
 
-async fn answer(
+async fn respond(
     shard: &Arc<Shard>,
     serves: Serves,
     guard: &ConnGuard,
@@ -362,20 +360,20 @@ async fn answer(
     request: Request<Incoming>,
 ) -> Response<OutBody> {
     match serves {
-        Serves::Grpc { http } if !grpc::is_grpc(request.headers()) => elsewhere(guard, http, request),
+        Serves::Grpc { http } if !grpc::is_grpc(request.headers()) => wrong_port(guard, http, request),
         Serves::Probes(why) if !matches!(request.uri().path(), "/readyz" | "/livez") => {
             guard.end(true);
             super::too_many(why).into_last_response(request_id(request.headers()))
         }
         Serves::All | Serves::Grpc { .. } | Serves::Probes(_) => {
-            router::answer(shard, guard, origin, request).await
+            router::respond(shard, guard, origin, request).await
         }
     }
 }
 
-/// Tells who came to the wrong port where the right one is.
+/// Rejects an HTTP request on the gRPC port, naming the HTTP port.
 #[expect(clippy::needless_pass_by_value, reason = "its body is dropped unread")]
-fn elsewhere(guard: &ConnGuard, http: u16, request: Request<Incoming>) -> Response<OutBody> {
+fn wrong_port(guard: &ConnGuard, http: u16, request: Request<Incoming>) -> Response<OutBody> {
     let text = format!("only gRPC is served at this port (grpc_listen): HTTP is served at port {http}");
     let rejection = Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", text);
     let response = rejection.into_last_response(request_id(request.headers()));

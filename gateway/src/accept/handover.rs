@@ -1,13 +1,13 @@
-//! Gives up the virtual IP at a shutdown, without a failed request.
+//! Hands over the virtual IP at shutdown, without failing a request.
 //!
 //! A TCP connection cannot move with its address, and a closed port would reject clients until the address has moved. So
 //! the connections end first, and new ones wait for the next holder:
 //!
 //! ```text
-//! order ─► running requests finish ─► new connections wait ─► the last requests finish ─► the check fails ─► it moves
+//! shutdown ─► running requests finish ─► new connections wait ─► last requests finish ─► the check fails ─► IP moves
 //! ```
 //!
-//! Every shard takes these steps, and the shared state keeps them together.
+//! Every shard runs these steps, synchronised by the shared state.
 
 use std::{
     io,
@@ -25,30 +25,30 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::connection::{self, AcceptedConn};
-use crate::conn_guard::SILENT_AT_CLOSE;
+use crate::conn_guard::FIRST_BYTE_GRACE;
 
-/// For the requests that began after the order. New clients wait meanwhile. With keepalived's interval it stays under
-/// three seconds, when TCP sends its third SYN.
-const LAST_REQUESTS_WITHIN: Duration = Duration::from_millis(1_500);
+/// The drain timeout for requests that began after the shutdown signal. New clients wait meanwhile. Together with
+/// keepalived's interval it stays under three seconds, when TCP sends its third SYN.
+const LATE_DRAIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// For keepalived, which checks once a second, to remove the address.
-const MOVED_WITHIN: Duration = Duration::from_secs(3);
+/// How long keepalived, which checks once a second, has to remove the address.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Between two looks at the address.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The interval for checking whether the address has moved.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// For a connection within this machine, which takes microseconds unless the queue is full.
-const LOCAL_CONNECT_WITHIN: Duration = Duration::from_millis(20);
+/// The timeout for a local connect, which takes microseconds unless the backlog is full.
+const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The connections to the virtual IP, of all shards.
+/// The connections to the virtual IP, across all shards.
 #[derive(Default)]
 pub(crate) struct Handover {
-    /// Accepted before the order to leave.
+    /// Accepted before the shutdown signal.
     early: Connections,
-    /// Accepted after it.
+    /// Accepted after the shutdown signal.
     late: Connections,
-    /// Ends those that outlast both waits.
-    cut: CancellationToken,
+    /// Aborts the connections that outlast both drain timeouts.
+    abort: CancellationToken,
     holds: OnceLock<Vec<[Socket; 2]>>,
 }
 
@@ -72,22 +72,22 @@ impl Handover {
         let group = if self.early.tasks.is_closed() { &self.late } else { &self.early };
         let serving =
             Box::pin(connection::serve(AcceptedConn { closing: group.closing.clone(), ..accepted }));
-        let (token, cut) = (group.tasks.token(), self.cut.clone());
+        let (token, abort) = (group.tasks.token(), self.abort.clone());
         async move {
-            if cut.run_until_cancelled(serving).await.is_none() {
+            if abort.run_until_cancelled(serving).await.is_none() {
                 tracing::warn!("a request to the virtual IP was cut off, because the address has to move");
             }
             drop(token);
         }
     }
 
-    /// Takes the steps from the order to leave until the address has moved. The listeners must go on accepting.
+    /// Runs the handover, from the shutdown signal until the address has moved. The listeners must keep accepting.
     pub(super) async fn run(&self, ip: IpAddr, listeners: &[&TcpListener], shared: &Shared) {
         let (notice, drain_max) = (shared.config().notice, shared.config().drain_max);
         self.early.tasks.close();
         self.late.tasks.close();
         if !is_local(ip) {
-            // At once, or it could still get the address.
+            // Release at once, or this machine could still acquire the address.
             shared.virtual_ip.release();
         }
         sleep(notice).await;
@@ -96,30 +96,31 @@ impl Handover {
         if is_local(ip) {
             self.holds.get_or_init(|| listeners.iter().filter_map(|one| try_hold(ip, one)).collect());
             // A connection that is closed before its first request arrives would lose it.
-            sleep(SILENT_AT_CLOSE).await;
+            sleep(FIRST_BYTE_GRACE).await;
         }
-        self.late.finish(LAST_REQUESTS_WITHIN).await;
-        // While the address is here: afterwards their clients would hear nothing, and wait for their timeouts.
-        self.cut.cancel();
+        self.late.finish(LATE_DRAIN_TIMEOUT).await;
+        // Abort while the address is still local. Later, clients would get no reset and wait for their timeouts.
+        self.abort.cancel();
         shared.virtual_ip.release();
         let moved = async {
             while is_local(ip) {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(MOVED_WITHIN, moved).await.is_err() {
+        if timeout(MOVE_TIMEOUT, moved).await.is_err() {
             tracing::warn!(%ip, "the virtual IP has not left this machine: check keepalived");
         }
     }
 }
 
-/// Connecting sends nothing. Binding alone always succeeds with `net.ipv4.ip_nonlocal_bind`, which is common beside keepalived.
+/// Returns whether this machine holds `ip`. Connecting a UDP socket sends nothing. Binding alone always succeeds with
+/// `net.ipv4.ip_nonlocal_bind`, which is common with keepalived.
 fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 fn try_hold(ip: IpAddr, listener: &TcpListener) -> Option<[Socket; 2]> {
-    // A client can take the queue's one place first. It is reset, and connects again.
+    // Retry once, since a client can take the only backlog slot first. That client is reset and reconnects.
     let held = hold(ip, listener).or_else(|_| hold(ip, listener));
     if let Err(error) = &held {
         tracing::warn!(%error, "new connections to the virtual IP may break when it moves");
@@ -127,10 +128,10 @@ fn try_hold(ip: IpAddr, listener: &TcpListener) -> Option<[Socket; 2]> {
     held.ok()
 }
 
-/// Makes the kernel ignore new connections to the listener's port at `ip`, so that their clients repeat the SYN.
+/// Makes the kernel ignore new connections to the listener's port at `ip`, so that clients retransmit their SYN.
 ///
-/// A listener on the exact address takes them from one on all addresses, and this one's queue is full. A socket filter or
-/// a firewall rule would need privileges.
+/// This opens a listener on the exact address, which takes precedence over a wildcard one, and fills its backlog. A
+/// socket filter or a firewall rule would need privileges.
 fn hold(ip: IpAddr, listener: &TcpListener) -> io::Result<[Socket; 2]> {
     let address = SocketAddr::new(ip, listener.local_addr()?.port());
     let open = || Socket::new(Domain::for_address(address), Type::STREAM, None);
@@ -140,6 +141,6 @@ fn hold(ip: IpAddr, listener: &TcpListener) -> io::Result<[Socket; 2]> {
     full.set_reuse_address(true)?;
     full.bind(&address.into())?;
     full.listen(0)?;
-    filler.connect_timeout(&address.into(), LOCAL_CONNECT_WITHIN)?;
+    filler.connect_timeout(&address.into(), LOCAL_CONNECT_TIMEOUT)?;
     Ok([full, filler])
 }

@@ -5,13 +5,13 @@ use lineside_gateway_core::{errors::Rejection, transport::headers::OptionalHeade
 
 use super::{ConnGuard, words::head_too_large};
 
-/// Most headers of an HTTP/1.1 request: twice what browsers send. hyper's parser stops at 100.
+/// The maximum number of headers in an HTTP/1.1 request: twice what browsers send. hyper's parser stops at 100.
 const HEADERS_MAX: usize = 64;
 
-/// Checks what the parser lets through although it can be read in two ways, by us and by a proxy before us.
+/// Rejects requests that hyper accepts, but that a proxy in front of the gateway could interpret differently.
 ///
 /// # Errors
-/// The connection must close: nobody knows where the next request begins.
+/// The request is ambiguous. The connection must close, since the start of the next request is unknown.
 pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     if head.version < Version::HTTP_2 && head.headers.len() > HEADERS_MAX {
         return Err(head_too_large());
@@ -22,7 +22,7 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let host = match (hosts.next(), hosts.next(), head.version) {
         (Some(host), None, _) => host,
-        // HTTP/2 has `:authority` in its place, which was read as part of the URI.
+        // HTTP/2 uses `:authority` instead, which hyper puts in the URI.
         (None, _, Version::HTTP_2)
             if head.uri.authority().is_some_and(|host| !host.as_str().contains('@')) =>
         {
@@ -35,7 +35,7 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
         (None, _, _) => return Err(Rejection::bad_request("the Host header is missing: HTTP/1.1 needs one")),
         (Some(_), Some(_), _) => return Err(Rejection::bad_request("there are two Host headers: send one")),
     };
-    // Nearly every host is of this form, and then there is nothing to take apart.
+    // Fast path: nearly every host has this form, and needs no parsing.
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
     let (name, port) =
         host.as_bytes().split_at(host.as_bytes().iter().position(|byte| *byte == b':').unwrap_or(host.len()));
@@ -66,7 +66,7 @@ fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Reject
         if names(raw).any(|name| name.eq_ignore_ascii_case(b"content-length")) {
             return Err(both_lengths());
         }
-        // Fewer lines than headers are only the end of a head, whose beginning came before its turn.
+        // With fewer lines than headers, the request was pipelined and the start of its head was not captured.
         if names(raw).count() < head.headers.len() {
             return Err(Rejection::bad_request(
                 "a chunked request was sent before the last response was read: wait for it, or send \

@@ -1,4 +1,4 @@
-//! A client's socket, bare or under TLS.
+//! A client's socket, with or without TLS.
 
 use std::{
     io::{self, IoSlice},
@@ -12,29 +12,28 @@ use tokio::{
     net::TcpStream,
 };
 
-/// What a client's bytes come and go through.
 pub(crate) enum Socket {
-    /// As they are.
     Plain(TcpStream),
-    /// Encrypted. Boxed: most connections on a line are plain, and none should pay for the size of this one.
+    /// Boxed, so that plain connections, which are the majority on a line, do not pay for the size of the TLS state.
     Tls(Box<Encrypted>),
 }
 
 impl Socket {
-    /// Has Linux tell a lost machine from a slow client, whose ping waits behind a response.
+    /// Sets the TCP options with which Linux distinguishes a dead peer from a slow client, whose ping is queued behind
+    /// a response.
     pub(crate) fn prepare_for_pings(&self) {
         #[cfg(target_os = "linux")]
         {
-            /// How long sent bytes may stay unacknowledged: as long as a response may stay unread.
+            /// How long sent bytes may stay unacknowledged. It matches the write timeout of a response.
             const UNACKNOWLEDGED_MAX: std::time::Duration = std::time::Duration::from_secs(30);
-            /// The unsent bytes that the kernel takes: 8 s at the minimum rate, instead of a minute.
+            /// The most unsent bytes that the kernel buffers: 8 s at the minimum rate, instead of a minute.
             const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
             let socket = socket2::SockRef::from(match self {
                 Self::Plain(stream) => stream,
                 Self::Tls(tls) => tls.stream.get_ref().0,
             });
-            // Without them, the ping's own timeout applies.
+            // If these fail, the ping timeout still applies.
             drop(socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX)));
             drop(socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
         }

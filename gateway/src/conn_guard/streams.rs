@@ -1,8 +1,7 @@
-//! The requests of one HTTP/2 connection, which run side by side: how many there are, and whether their client reads
-//! what it asked for.
+//! Tracks the streams of one HTTP/2 connection: how many are open, and whether the client reads their responses.
 //!
-//! A socket that takes nothing more says little here: with flow control a client can read its socket and leave one
-//! answer lying for ever. Each answer is therefore handed to HTTP/2 in slices that tell when they are written.
+//! A write timeout on the socket is not enough: with flow control, a client can keep reading the socket and stall one
+//! response forever. Responses are therefore passed to HTTP/2 in slices that report when they have been written.
 
 use std::{
     pin::Pin,
@@ -20,49 +19,48 @@ use lineside_gateway_core::transport::body::{BodyError, OutBody};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Longest slice of an answer, in bytes: what a client must take within its time for an answer. A tensor of 600 KB is
-/// ten slices.
+/// The maximum size of a slice, which a client must read within the write timeout. A 600 KB tensor is ten slices.
 const SLICE_BYTES_MAX: usize = 64 << 10;
 
-/// Requests that a client may give up before it is looked at whether it gives up more than it waits for. Each has cost
-/// a task and a look at the limits, so who does nothing else is sent away.
-const GIVEN_UP_MAX: u64 = 200;
+/// Beyond this many cancelled requests, a connection is aborted if they outnumber its completed ones. Each costs a task
+/// and an admission check.
+const CANCELLED_MAX: u64 = 200;
 
 tokio::task_local! {
-    /// The stream whose request the present task works on.
+    /// The stream that the current task serves.
     static STREAM: Arc<Stream>;
 }
 
-/// All streams of one connection. Runs what hyper wants run for them.
+/// The streams of one connection, and hyper's executor for their tasks.
 #[derive(Clone)]
 pub(crate) struct Streams(Arc<Inner>);
 
 struct Inner {
     counts: Mutex<Counts>,
-    /// How long a client may leave an answer unread.
+    /// How long a client may leave a response unread.
     write_max: Duration,
     tasks: TaskTracker,
-    /// Set when the connection must end at once.
-    cut: CancellationToken,
+    /// Cancelled when the connection must close at once.
+    abort: CancellationToken,
 }
 
 struct Counts {
     open: usize,
-    /// Since when no stream has been open.
+    /// When the last open stream closed.
     idle_since: Instant,
-    answered: u64,
-    given_up: u64,
+    responded: u64,
+    cancelled: u64,
 }
 
 impl Streams {
     pub(crate) fn new(write_max: Duration) -> Self {
-        let counts = Counts { open: 0, idle_since: Instant::now(), answered: 0, given_up: 0 };
+        let counts = Counts { open: 0, idle_since: Instant::now(), responded: 0, cancelled: 0 };
         let tasks = TaskTracker::new();
-        let cut = CancellationToken::new();
-        Self(Arc::new(Inner { counts: Mutex::new(counts), write_max, tasks, cut }))
+        let abort = CancellationToken::new();
+        Self(Arc::new(Inner { counts: Mutex::new(counts), write_max, tasks, abort }))
     }
 
-    /// Ends when no stream has been open for so long, counted from now at the earliest.
+    /// Completes when no stream has been open for `max`, counted from now at the earliest.
     pub(crate) async fn idle(&self, max: Duration) {
         let from = Instant::now();
         loop {
@@ -79,13 +77,13 @@ impl Streams {
         }
     }
 
-    /// Ends when the client has lost its connection: it floods, or leaves the end of an answer unread.
-    pub(crate) async fn cut(&self) {
-        self.0.cut.cancelled().await;
+    /// Completes when the connection must be aborted: the client floods it, or leaves the end of a response unread.
+    pub(crate) async fn aborted(&self) {
+        self.0.abort.cancelled().await;
     }
 
-    /// Waits until nothing runs for this connection any more.
-    pub(crate) async fn ended(&self) {
+    /// Waits for all tasks of this connection to finish.
+    pub(crate) async fn join(&self) {
         self.0.tasks.close();
         self.0.tasks.wait().await;
     }
@@ -102,60 +100,60 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, request: F) {
-        let open = Open::new(&self.0);
+        let open = StreamGuard::new(&self.0);
         let stream = Arc::clone(&open.stream);
-        let cut = self.0.cut.clone();
+        let abort = self.0.abort.clone();
         let write_max = self.0.write_max;
         let work = async move {
             let stream = &open.stream;
             tokio::select! {
                 () = request => {}
-                // Dropping the request resets its stream; the others go on.
+                // Dropping the request resets only its own stream.
                 () = stream.stalls(write_max) => return,
             }
-            // hyper is done, but HTTP/2 may hold the last slice until its client makes room.
+            // hyper is done, but HTTP/2 may hold the last slice until the client opens its window.
             tokio::select! {
                 () = stream.is_written() => {}
-                () = stream.stalls(write_max) => cut.cancel(),
+                () = stream.stalls(write_max) => abort.cancel(),
             }
         };
         drop(self.0.tasks.spawn(STREAM.scope(stream, work)));
     }
 }
 
-/// Counts as one stream until dropped, however its request ends.
-struct Open {
+/// Counts as an open stream until dropped, however its request ends.
+struct StreamGuard {
     inner: Arc<Inner>,
     stream: Arc<Stream>,
 }
 
-impl Open {
+impl StreamGuard {
     fn new(inner: &Arc<Inner>) -> Self {
         inner.counts().open += 1;
         Self { inner: Arc::clone(inner), stream: Arc::default() }
     }
 }
 
-impl Drop for Open {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let answered = self.stream.progress().answered;
+        let responded = self.stream.progress().responded;
         let mut counts = self.inner.counts();
         counts.open -= 1;
         if counts.open == 0 {
             counts.idle_since = Instant::now();
         }
-        if answered {
-            counts.answered += 1;
+        if responded {
+            counts.responded += 1;
         } else {
-            counts.given_up += 1;
+            counts.cancelled += 1;
         }
-        if counts.given_up > GIVEN_UP_MAX && counts.answered < counts.given_up {
-            self.inner.cut.cancel();
+        if counts.cancelled > CANCELLED_MAX && counts.responded < counts.cancelled {
+            self.inner.abort.cancel();
         }
     }
 }
 
-/// How the answer on one stream gets on.
+/// The write progress of one stream's response.
 #[derive(Default)]
 pub(crate) struct Stream {
     progress: Mutex<Progress>,
@@ -164,12 +162,12 @@ pub(crate) struct Stream {
 
 #[derive(Default)]
 struct Progress {
-    /// Whether there is an answer.
-    answered: bool,
-    /// Slices that HTTP/2 holds.
+    /// Whether the handler has produced a response.
+    responded: bool,
+    /// The number of slices that HTTP/2 holds.
     unwritten: usize,
-    /// When it last took or wrote one.
-    moved: Option<Instant>,
+    /// When a slice was last queued or written.
+    advanced_at: Option<Instant>,
 }
 
 impl Stream {
@@ -177,12 +175,12 @@ impl Stream {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends when nothing of what waits to be written was written for so long.
+    /// Completes when pending slices have made no progress for `max`.
     async fn stalls(&self, max: Duration) {
         loop {
             let waits_since = {
                 let progress = self.progress();
-                progress.moved.filter(|_| progress.unwritten > 0)
+                progress.advanced_at.filter(|_| progress.unwritten > 0)
             };
             let now = Instant::now();
             let until = waits_since.unwrap_or(now) + max;
@@ -203,11 +201,11 @@ impl Stream {
         }
     }
 
-    /// The same bytes, which tell when they are written.
+    /// Wraps `bytes`, so that dropping them records that they were written.
     fn slice(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         let mut progress = self.progress();
         progress.unwritten += 1;
-        progress.moved = Some(Instant::now());
+        progress.advanced_at = Some(Instant::now());
         drop(progress);
         Bytes::from_owner(Slice { bytes, stream: Arc::clone(self) })
     }
@@ -228,26 +226,26 @@ impl Drop for Slice {
     fn drop(&mut self) {
         let mut progress = self.stream.progress();
         progress.unwritten -= 1;
-        progress.moved = Some(Instant::now());
+        progress.advanced_at = Some(Instant::now());
         if progress.unwritten == 0 {
             self.stream.written.notify_one();
         }
     }
 }
 
-/// The body of an answer on its way into a stream.
+/// An HTTP/2 response body that yields tracked slices.
 pub(crate) struct Sliced {
     body: OutBody,
-    /// What is left of its last piece.
+    /// The remainder of the current data frame.
     rest: Bytes,
     stream: Arc<Stream>,
 }
 
 impl Sliced {
-    /// The body of the answer to the request that the present task works on.
+    /// Wraps the response body of the current task's stream.
     pub(crate) fn new(body: OutBody) -> Self {
         let stream = STREAM.try_with(Arc::clone).unwrap_or_default();
-        stream.progress().answered = true;
+        stream.progress().responded = true;
         Self { body, rest: Bytes::new(), stream }
     }
 }
@@ -280,7 +278,7 @@ impl Body for Sliced {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // Asked for before the first slice is cut.
+        // hyper reads the hint before the first slice.
         if self.rest.is_empty() { self.body.size_hint() } else { SizeHint::default() }
     }
 }
@@ -333,24 +331,24 @@ mod tests {
         streams.execute(tokio::time::sleep(2 * MAX));
         streams.idle(MAX).await;
         assert_eq!(began.elapsed(), 3 * MAX);
-        // It then has time to take leave.
+        // A second wait counts from its own start, which gives the client time to close.
         streams.idle(MAX).await;
         assert_eq!(began.elapsed(), 4 * MAX);
-        streams.ended().await;
+        streams.join().await;
     }
 
     #[tokio::test]
     async fn who_gives_up_nearly_everything_loses_the_connection() {
         let streams = Streams::new(MAX);
-        for _ in 0..GIVEN_UP_MAX {
+        for _ in 0..CANCELLED_MAX {
             streams.execute(async {});
         }
         streams.execute(async { drop(Sliced::new(Pieces::default().into())) });
         while streams.0.counts().open != 0 {
             tokio::task::yield_now().await;
         }
-        assert!(!streams.0.cut.is_cancelled());
+        assert!(!streams.0.abort.is_cancelled());
         streams.execute(async {});
-        streams.cut().await;
+        streams.aborted().await;
     }
 }

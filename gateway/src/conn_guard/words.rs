@@ -1,11 +1,11 @@
-//! Words of our own where there is no HTTP machinery to write them.
+//! Error responses that are written directly to the socket, bypassing hyper.
 
 use bytes::Bytes;
 use http::StatusCode;
 use lineside_gateway_core::{errors::Rejection, transport::headers::new_request_id};
 
-/// The answer in the place of hyper's empty one; `None` when `written` is nothing of that kind.
-pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
+/// Returns a JSON replacement for hyper's empty error response, or `None` if `written` is anything else.
+pub(super) fn json_rejection(written: &[u8]) -> Option<Bytes> {
     let status = written.strip_prefix(b"HTTP/1.1 4").or_else(|| written.strip_prefix(b"HTTP/1.0 4"))?;
     if !written.ends_with(b"\r\n\r\n") {
         return None;
@@ -27,7 +27,7 @@ pub(super) fn head_too_large() -> Rejection {
     Rejection::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "INVALID_REQUEST", text)
 }
 
-/// A whole response that closes its connection, for when there is no HTTP machinery to write it.
+/// Serialises a rejection as a complete HTTP/1.1 response that closes the connection.
 pub(crate) fn plain_response(rejection: &Rejection) -> Bytes {
     let id = new_request_id();
     let id = id.to_str().unwrap_or_default();
@@ -50,10 +50,10 @@ mod tests {
 
     #[test]
     fn only_an_empty_refusal_is_given_other_words() {
-        let refused =
+        let rejection =
             b"HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let words = own_words(refused).expect("a refusal");
-        let text = std::str::from_utf8(&words).expect("text");
+        let response = json_rejection(rejection).expect("a refusal");
+        let text = std::str::from_utf8(&response).expect("text");
         assert!(
             text.starts_with("HTTP/1.1 431 ") && text.contains("\"error\":\"the request headers"),
             "{text}"
@@ -65,8 +65,8 @@ mod tests {
             .and_then(|length| length.parse().ok())
             .expect("a length");
         assert_eq!(text.split("\r\n\r\n").nth(1).map(str::len), Some(length));
-        assert!(own_words(b"HTTP/1.1 200 OK\r\n\r\n").is_none());
-        assert!(own_words(b"HTTP/1.1 400 Bad Request\r\n\r\n{}").is_none());
-        assert!(own_words(b"").is_none());
+        assert!(json_rejection(b"HTTP/1.1 200 OK\r\n\r\n").is_none());
+        assert!(json_rejection(b"HTTP/1.1 400 Bad Request\r\n\r\n{}").is_none());
+        assert!(json_rejection(b"").is_none());
     }
 }

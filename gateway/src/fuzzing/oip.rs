@@ -1,4 +1,4 @@
-//! Bodies of the Open Inference Protocol.
+//! Fuzzing of Open Inference Protocol bodies.
 
 use bytes::Bytes;
 use lineside_balancer::InferReply;
@@ -9,27 +9,29 @@ use lineside_wire::{
 };
 use serde_json::value::RawValue;
 
-/// A body, led by two bytes with the length of its JSON: read in every way in which a body is read. What was understood
-/// is written as an answer, and that read again.
+/// Feeds a body to every parser, and round-trips each valid request through a response.
+///
+/// The first two bytes are the length of the body's JSON.
 ///
 /// # Panics
-/// Shapes and bytes disagree, or a tensor does not come back as it went.
+/// Shapes and bytes disagree, or a tensor changes in the round trip.
 pub fn oip(bytes: &[u8]) {
     let Some((length, body)) = bytes.split_first_chunk() else { return };
     let mut body = Bytes::copy_from_slice(body);
     raw(&body);
     generate(&body);
     if let Ok(text) = std::str::from_utf8(&body) {
-        looked_at(oip::parse_named(text), 0);
+        check_request(oip::parse_named(text), 0);
     }
-    // A length beyond the body is refused before anybody looks at it.
+    // The gateway rejects a length beyond the body before parsing.
     let json = body.split_to(usize::from(u16::from_le_bytes(*length)).min(body.len()));
     let binary = body.len();
-    looked_at(oip::parse(&json, body, name(), None), binary);
+    check_request(oip::parse(&json, body, name(), None), binary);
 }
 
-/// The elements of the `data` of an FP32 tensor, flat or nested: what the benchmark measures. `None` where it is no such
-/// data. A request says in its shape how many there are; here their commas are counted.
+/// Parses the flat or nested `data` of an FP32 tensor for the benchmark, and returns its element count if it is valid.
+///
+/// The expected count, which a request gives in its shape, is derived from the commas.
 #[must_use]
 pub fn parse_fp32(json: &[u8]) -> Option<usize> {
     let elements = 1 + json.iter().filter(|byte| **byte == b',').count();
@@ -41,39 +43,39 @@ fn name() -> ModelName {
     "fuzz".parse().expect("a name")
 }
 
-/// Why there is no request, or nothing.
-fn told<T>(read: Result<T, Fault>) -> Option<T> {
+/// Discards a fault, after checking that its message is short.
+fn check_fault<T>(read: Result<T, Fault>) -> Option<T> {
     read.inspect_err(|fault| assert!(fault.message.len() < 4096, "an error repeats what it was sent")).ok()
 }
 
-/// Looks at a request with so many bytes of binary tensors.
-fn looked_at(read: Result<InferRequest, Fault>, binary: usize) {
-    let Some(request) = told(read) else { return };
+/// Checks a parsed request that had `binary` bytes of binary tensors.
+fn check_request(read: Result<InferRequest, Fault>, binary: usize) {
+    let Some(request) = check_fault(read) else { return };
     let lengths = request.params.inputs.iter().map(|input| input.byte_length).sum::<u64>();
     assert_eq!(lengths, (request.made + binary) as u64);
     let payload: Bytes = request.payload.into_chunks().concat().into();
     let inputs = request.params.inputs;
     split_tensors(inputs.clone(), &payload).expect("shapes and bytes agree");
-    echoed(&inputs, &payload, request.id.as_deref(), &request.wants);
+    round_trip(&inputs, &payload, request.id.as_deref(), &request.wants);
     for form in [Form::Json, Form::Binary, Form::Base64] {
-        echoed(&inputs, &payload, None, &Wants { form, ..Wants::default() });
+        round_trip(&inputs, &payload, None, &Wants { form, ..Wants::default() });
     }
 }
 
-/// Writes the inputs as an answer, whose outputs are then the inputs of a request, and the same as before.
-fn echoed(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wants) {
+/// Encodes the inputs as a response, parses its outputs as a request's inputs, and checks that nothing changed.
+fn round_trip(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wants) {
     #[derive(serde::Deserialize)]
     struct InferResponse<'a> {
         #[serde(borrow)]
         outputs: &'a RawValue,
     }
-    // Not everything has a form in JSON.
-    let Some(answer) = told(oip::write(reply(inputs, payload), id, wants)) else { return };
-    assert_eq!(answer.is_binary, !answer.binary.is_empty());
+    // Some values cannot be represented in JSON.
+    let Some(response) = check_fault(oip::write(reply(inputs, payload), id, wants)) else { return };
+    assert_eq!(response.is_binary, !response.binary.is_empty());
     let outputs =
-        serde_json::from_slice::<InferResponse<'_>>(&answer.json).expect("an answer is JSON").outputs;
+        serde_json::from_slice::<InferResponse<'_>>(&response.json).expect("an answer is JSON").outputs;
     let again = format!("{{\"inputs\":{outputs}}}");
-    let again = oip::parse(again.as_bytes(), Bytes::from(answer.binary.concat()), name(), None);
+    let again = oip::parse(again.as_bytes(), Bytes::from(response.binary.concat()), name(), None);
     let again = again.expect("an output can be an input");
     assert_eq!(again.params.inputs, inputs);
     assert_eq!(again.payload.into_chunks().concat(), payload[..]);
@@ -121,7 +123,7 @@ fn raw(body: &Bytes) {
     for datatype in Datatype::ALL {
         for shape in [&[-1, 3][..], &[-1, -1], &[2]] {
             let model = model(vec![spec("x", datatype, shape)]);
-            let Some(request) = told(oip::raw_request(&model, body)) else { continue };
+            let Some(request) = check_fault(oip::raw_request(&model, body)) else { continue };
             let payload: Bytes = request.payload.into_chunks().concat().into();
             split_tensors(request.params.inputs, &payload).expect("shapes and bytes agree");
         }
@@ -133,11 +135,11 @@ fn generate(body: &[u8]) {
     let add = ["a", "b"].map(|name| spec(name, Datatype::Fp32, &[-1, 2])).to_vec();
     let mixed = vec![spec("x", Datatype::Bool, &[]), spec("id", Datatype::Int64, &[-1, -1])];
     for inputs in [talk, add, mixed] {
-        let Some(request) = told(oip::parse_generate(body, &model(inputs), None)) else { continue };
+        let Some(request) = check_fault(oip::parse_generate(body, &model(inputs), None)) else { continue };
         let payload: Bytes = request.payload.into_chunks().concat().into();
         let inputs = request.params.inputs;
         split_tensors(inputs.clone(), &payload).expect("shapes and bytes agree");
-        let written = told(oip::write_generated(reply(&inputs, &payload), request.id.as_deref()));
+        let written = check_fault(oip::write_generated(reply(&inputs, &payload), request.id.as_deref()));
         let written = written.expect("what was read from JSON can be written");
         serde_json::from_slice::<&RawValue>(&written).expect("an answer is JSON");
     }
@@ -150,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    /// A tensor of this type, out of bytes that come as they come.
+    /// Builds a tensor of this datatype from random bytes.
     fn tensor(name: String, datatype: Datatype, dims: Vec<u64>, random: &[u8]) -> Tensor {
         let elements = usize::try_from(dims.iter().product::<u64>()).expect("a small shape");
         let mut random = random.iter().copied().cycle();
@@ -169,7 +171,7 @@ mod tests {
         Tensor::new(name, datatype, dims, bytes.into()).expect("bytes that fit")
     }
 
-    /// Whether JSON has a form for every element.
+    /// Whether every element can be represented in JSON.
     fn has_json(tensor: &Tensor) -> bool {
         let bytes: &[u8] = &tensor.bytes;
         match tensor.datatype {
@@ -210,7 +212,7 @@ mod tests {
                 let possible =
                     tensors.iter().all(|tensor| wants.form(&tensor.name) != Form::Json || has_json(tensor));
                 prop_assert_eq!(oip::write(reply(&headers, &payload), None, &wants).is_ok(), possible);
-                echoed(&headers, &payload, Some("7"), &wants);
+                round_trip(&headers, &payload, Some("7"), &wants);
             }
         }
     }

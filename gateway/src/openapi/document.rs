@@ -1,4 +1,4 @@
-//! The table and the schemas as an OpenAPI 3.1 document.
+//! Builds the OpenAPI 3.1 document from the route table and the schemas.
 
 use http::StatusCode;
 use lineside_gateway_api::openai;
@@ -12,7 +12,7 @@ const ABOUT: &str = "Lineside serves ONNX models on the machines beside a produc
                      the Open Inference Protocol's service `inference.GRPCInferenceService`, \
                      `grpc.health.v1` and reflection.";
 
-/// The groups of operations, with their words.
+/// The tags that group operations, with their descriptions.
 pub(super) const TAGS: [(&str, &str); 10] = [
     (
         "Inference",
@@ -29,13 +29,12 @@ pub(super) const TAGS: [(&str, &str); 10] = [
     ("Server", "Health, metrics, logging and server metadata."),
 ];
 
-/// The whole document.
 pub(super) fn document() -> Value {
     let mut paths: Map<String, Value> = Map::new();
     for (row, operation) in operations().enumerate() {
         for (index, path) in operation.paths.iter().enumerate() {
             let item = paths.entry(*path).or_insert_with(|| json!({}));
-            item[operation.verb.as_str()] = one(operation, path, (row, index));
+            item[operation.verb.as_str()] = operation_object(operation, path, (row, index));
         }
     }
     let tags = TAGS.map(|(name, description)| json!({"name": name, "description": description}));
@@ -63,27 +62,27 @@ pub(super) fn document() -> Value {
     })
 }
 
-/// An operation at one of its paths: which one of which row.
-fn one(operation: &Operation, path: &str, (row, index): (usize, usize)) -> Value {
+/// Builds the operation object for path number `index` of table row `row`.
+fn operation_object(operation: &Operation, path: &str, (row, index): (usize, usize)) -> Value {
     let id = match index {
         0 => operation.id.to_owned(),
         _ => format!("{}{}", operation.id, index + 1),
     };
-    let of_path = in_braces(path).map(|name| format!("#/components/parameters/{}", component_of(name)));
+    let of_path = path_parameters(path).map(|name| format!("#/components/parameters/{}", component_of(name)));
     let further = operation.all_parameters().map(|name| format!("#/components/parameters/{name}"));
     let parameters: Vec<Value> = of_path.chain(further).map(|reference| json!({"$ref": reference})).collect();
     let mut value = json!({
         "operationId": id,
         "tags": [operation.tag],
         "summary": operation.summary,
-        "description": words(operation, path, index),
+        "description": describe(operation, path, index),
         "parameters": parameters,
-        // Under which name the metrics count it.
+        // The route's label in metrics.
         "x-route": operation.label,
-        // The names of an object have no order; the page wants that of the table.
+        // Object keys are unordered, and the docs page needs the order of the table.
         "x-order": [row, index],
-        "responses": answers(operation, path),
-        // The empty one: a key is needed only where the setting says so.
+        "responses": operation_responses(operation, path),
+        // The empty requirement makes the key optional, since that depends on the settings.
         "security": if operation.is_public { json!([]) } else { json!([{}, {"ApiKey": []}, {"Bearer": []}]) },
     });
     if !operation.takes.is_empty() {
@@ -95,25 +94,25 @@ fn one(operation: &Operation, path: &str, (row, index): (usize, usize)) -> Value
     value
 }
 
-/// What is to be known of it, in sentences.
-fn words(operation: &Operation, path: &str, index: usize) -> String {
-    let mut words = vec![operation.text.to_owned()];
-    if index > 0 && in_braces(path).count() == in_braces(operation.paths[0]).count() {
-        words.push(format!("Alias of {}.", operation.paths[0]));
+/// Returns the description of an operation at one of its paths.
+fn describe(operation: &Operation, path: &str, index: usize) -> String {
+    let mut sentences = vec![operation.text.to_owned()];
+    if index > 0 && path_parameters(path).count() == path_parameters(operation.paths[0]).count() {
+        sentences.push(format!("Alias of {}.", operation.paths[0]));
     }
     if let Some(permission) = operation.permission {
         let methods = permission.methods().join("` or `");
-        words.push(format!("A scoped API key needs the method `{methods}`."));
+        sentences.push(format!("A scoped API key needs the method `{methods}`."));
     }
     if operation.is_free {
-        words.push("Needs no API key and is not rate-limited.".to_owned());
+        sentences.push("Needs no API key and is not rate-limited.".to_owned());
     }
-    words.retain(|sentence| !sentence.is_empty());
-    words.join(" ")
+    sentences.retain(|sentence| !sentence.is_empty());
+    sentences.join(" ")
 }
 
-fn answers(operation: &Operation, path: &str) -> Value {
-    let mut answers = Map::new();
+fn operation_responses(operation: &Operation, path: &str) -> Value {
+    let mut by_status = Map::new();
     if !operation.gives.is_empty() {
         let mut names = vec!["X-Request-Id"];
         if operation.works {
@@ -123,30 +122,30 @@ fn answers(operation: &Operation, path: &str) -> Value {
         if !operation.is_free {
             names.extend(["RateLimit", "RateLimit-Policy"]);
         }
-        let good = json!({
+        let success = json!({
             "description": "Success.",
             "headers": headers_named(&names),
             "content": content(operation.gives),
         });
-        // What is put there is new there.
+        // A PUT always creates its resource.
         let status = if operation.verb == Verb::Put { "201" } else { "200" };
-        answers.insert(status.to_owned(), good);
+        by_status.insert(status.to_owned(), success);
     }
     if let Some(status) = operation.job_status() {
-        let taken = json!({
+        let accepted = json!({
             "description": "Accepted as a job, which the body describes.",
             "content": content(&[("application/json", "Job")]),
         });
-        answers.insert(status.to_string(), taken);
+        by_status.insert(status.to_string(), accepted);
     }
     for (status, description) in operation.also {
-        answers.insert(status.to_string(), json!({"description": description}));
+        by_status.insert(status.to_string(), json!({"description": description}));
     }
     for status in operation.all_refusals() {
         let reference = format!("#/components/responses/{}", response_name(status, openai::is_ours(path)));
-        answers.insert(status.to_string(), json!({"$ref": reference}));
+        by_status.insert(status.to_string(), json!({"$ref": reference}));
     }
-    Value::Object(answers)
+    Value::Object(by_status)
 }
 
 fn content(content: &[Content]) -> Value {
@@ -154,8 +153,8 @@ fn content(content: &[Content]) -> Value {
     Value::Object(content.collect())
 }
 
-/// The names in braces of a template.
-pub(super) fn in_braces(path: &str) -> impl Iterator<Item = &str> {
+/// Returns the parameter names of a path template.
+pub(super) fn path_parameters(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
 }
 
@@ -175,8 +174,9 @@ fn component_of(parameter: &str) -> &'static str {
     }
 }
 
-pub(super) fn parameter(place: &str, name: &str, schema: Value, about: &str) -> Value {
-    let mut parameter = json!({"name": name, "in": place, "required": place == "path", "description": about});
+pub(super) fn parameter(location: &str, name: &str, schema: Value, about: &str) -> Value {
+    let mut parameter =
+        json!({"name": name, "in": location, "required": location == "path", "description": about});
     parameter["schema"] = schema;
     parameter
 }
@@ -290,8 +290,8 @@ fn headers_named(names: &[&str]) -> Value {
     Value::Object(names.iter().map(reference).collect())
 }
 
-/// The statuses of errors, and what each means.
-const REFUSALS: [(u16, &str); 17] = [
+/// The error statuses, with their descriptions.
+const ERROR_STATUSES: [(u16, &str); 17] = [
     (400, "The request is invalid; the message says why."),
     (401, "The API key is missing or invalid."),
     (403, "The API key does not allow this."),
@@ -313,13 +313,13 @@ const REFUSALS: [(u16, &str); 17] = [
 
 fn response_name(status: u16, as_openai: bool) -> String {
     let status = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
-    let words: String = status.unwrap_or_default().split([' ', '-']).collect();
-    if as_openai { format!("OpenAi{words}") } else { words }
+    let name: String = status.unwrap_or_default().split([' ', '-']).collect();
+    if as_openai { format!("OpenAi{name}") } else { name }
 }
 
 fn responses() -> Value {
     let mut all = Map::new();
-    for (status, description) in REFUSALS {
+    for (status, description) in ERROR_STATUSES {
         let mut names = vec!["X-Request-Id"];
         if matches!(status, 429 | 503) {
             names.push("Retry-After");

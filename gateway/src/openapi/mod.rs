@@ -1,7 +1,7 @@
-//! What the gateway says of its own paths: OpenAPI 3.1, and a page for people.
+//! The gateway's OpenAPI 3.1 document, and a page that displays it.
 //!
-//! The table of [routes](lineside_gateway_core::endpoints) tells of every path, [`schemas`] of what goes in and comes out. gRPC and QUIC
-//! describe themselves (reflection, `docs/PROTOCOL.md`).
+//! The [route table](lineside_gateway_core::endpoints) describes the paths, and [`schemas`] the request and response
+//! bodies. gRPC is described by reflection, and QUIC in `docs/PROTOCOL.md`.
 
 mod document;
 mod page;
@@ -26,11 +26,11 @@ pub(crate) fn document(ctx: &RequestContext<'_>) -> Result<HttpResponse, Rejecti
     let json = DOCUMENT.get_or_init(|| {
         serde_json::to_vec_pretty(&document::document()).expect("the document is JSON").into()
     });
-    let response = fresh(HttpResponse::text(StatusCode::OK, "application/json", json.clone()), []);
+    let response = for_browser(HttpResponse::text(StatusCode::OK, "application/json", json.clone()), []);
     Ok(BaseUrl::of(&ctx.head.headers)?.in_response(response, &ctx.shared().bodies)?)
 }
 
-/// `GET /docs`: one page that needs nothing from elsewhere.
+/// `GET /docs`: a self-contained page.
 pub(crate) fn page() -> HttpResponse {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = HeaderValue::try_from(page::policy(&nonce)).expect("the policy is ASCII");
@@ -38,14 +38,17 @@ pub(crate) fn page() -> HttpResponse {
         (header::CONTENT_SECURITY_POLICY, policy),
         (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
     ];
-    fresh(HttpResponse::text(StatusCode::OK, "text/html; charset=utf-8", page::page(&nonce)), headers)
+    for_browser(HttpResponse::text(StatusCode::OK, "text/html; charset=utf-8", page::page(&nonce)), headers)
 }
 
-/// The same for browsers: asked for anew each time, since another release may be served, and taken for what it is.
-fn fresh<const N: usize>(answer: HttpResponse, headers: [(HeaderName, HeaderValue); N]) -> HttpResponse {
-    let mut answer = HttpResponse { compress: true, ..answer };
-    answer.headers.extend(headers);
-    answer.headers.push((header::CACHE_CONTROL, HeaderValue::from_static("no-cache")));
-    answer.headers.push((header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")));
-    answer
+/// Enables compression and adds `headers`, `nosniff` and `no-cache`, since an upgrade can change the content.
+fn for_browser<const N: usize>(
+    response: HttpResponse,
+    headers: [(HeaderName, HeaderValue); N],
+) -> HttpResponse {
+    let mut response = HttpResponse { compress: true, ..response };
+    response.headers.extend(headers);
+    response.headers.push((header::CACHE_CONTROL, HeaderValue::from_static("no-cache")));
+    response.headers.push((header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")));
+    response
 }

@@ -1,6 +1,6 @@
-//! The page that shows the document: one file, with no part of it from elsewhere.
+//! The API documentation page: a single file without external resources.
 //!
-//! Its list of operations is there without JavaScript; with it, the page reads `/openapi.json` and lets people try.
+//! It lists the operations without JavaScript. With JavaScript, it loads `/openapi.json` and can send requests.
 
 use lineside_gateway_core::endpoints::{Operation, operations};
 
@@ -8,13 +8,13 @@ use super::document::TAGS;
 
 const PAGE: &str = include_str!("page.html");
 
-/// Where the list of operations goes.
+/// The placeholder for the list of operations.
 const LIST: &str = "<!-- operations -->";
 
-/// The place of a word that is new for each answer, and that only the page's own script and style have.
+/// The placeholder for the per-response nonce of the page's script and style.
 const NONCE: &str = "{{nonce}}";
 
-/// What a browser may do for the page: run the script and the style that have this word, and ask this gateway.
+/// Returns the Content Security Policy, which allows the script and style with `nonce`, and requests to this gateway.
 pub(super) fn policy(nonce: &str) -> String {
     format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; \
@@ -22,12 +22,12 @@ pub(super) fn policy(nonce: &str) -> String {
     )
 }
 
-/// The page, for that policy.
+/// Renders the page with the nonce of its [`policy`].
 pub(super) fn page(nonce: &str) -> String {
     PAGE.replace(LIST, &list()).replace(NONCE, nonce)
 }
 
-/// Every operation with its words, by groups.
+/// Renders all operations and their descriptions, grouped by tag.
 fn list() -> String {
     let mut html = String::new();
     for (tag, about) in TAGS {

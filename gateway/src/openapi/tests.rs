@@ -4,7 +4,7 @@ use lineside_gateway_core::endpoints::operations;
 use serde_json::Value;
 
 use super::{
-    document::{TAGS, document, in_braces},
+    document::{TAGS, document, path_parameters},
     page,
 };
 
@@ -35,7 +35,7 @@ fn every_reference_leads_to_a_component_and_every_component_is_referred_to() {
         let names = document["components"][kind].as_object().expect("an object");
         for name in names.keys() {
             let reference = format!("#/components/{kind}/{name}");
-            // Of the errors, each status is there in both forms.
+            // Every error status is defined in both formats, whether or not it is used.
             assert!(kind == "responses" || found.contains(&reference), "{reference} is never used");
         }
     }
@@ -52,7 +52,7 @@ fn operations_have_names_of_their_own_and_groups_that_there_are() {
             assert!(TAGS.iter().any(|(tag, _)| operation["tags"][0] == *tag), "{path}");
             assert!(!operation["summary"].as_str().unwrap_or_default().is_empty(), "{path}");
             assert_eq!(
-                in_braces(path).count(),
+                path_parameters(path).count(),
                 operation["parameters"].as_array().map_or(0, |all| {
                     let of_path = [
                         "Model",

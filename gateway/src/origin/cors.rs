@@ -7,7 +7,7 @@ use lineside_gateway_core::transport::response::HttpResponse;
 
 use super::pattern::is_listed;
 
-/// How Chromium asks whether a public page may reach a private address, and the reply that it needs.
+/// Chromium's Private Network Access headers, which let a public page reach a private address.
 const REQUEST_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-request-private-network");
 const ALLOW_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-control-allow-private-network");
 
@@ -21,9 +21,9 @@ pub(crate) fn allowed_origin(origin: &HeaderValue, allowed: &[String]) -> Option
     HeaderValue::from_str(text).ok()
 }
 
-/// Answers a preflight from an allowed origin; `None` for any other request.
+/// Returns the response to a preflight from an allowed origin, or `None` for any other request.
 ///
-/// The path is not looked at: the page can read the 404 or 405 of the request itself, but not that of a preflight.
+/// The path is ignored: the page can read the 404 or 405 of the request itself, but not that of a preflight.
 pub(crate) fn preflight(head: &Parts) -> Option<HttpResponse> {
     if head.method != Method::OPTIONS || !head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;

@@ -2,10 +2,10 @@
 
 use std::net::Ipv6Addr;
 
-/// Longest entry: a host name of 253 bytes, with a scheme and a port.
+/// The maximum length of an entry: a host name of 253 bytes, with a scheme and a port.
 const ENTRY_BYTES_MAX: usize = 300;
 
-/// `[scheme://]host[:port]`, as an `Origin` header or a setting has it.
+/// The components of `[scheme://]host[:port]`, from an `Origin` header or a setting.
 struct Parts<'a> {
     scheme: Option<&'a str>,
     /// Without brackets, and without a dot at its end. Empty in `file://`.
@@ -17,7 +17,7 @@ impl<'a> Parts<'a> {
     fn split(text: &'a str) -> Self {
         let (scheme, rest) =
             text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
-        // What is copied from a browser's address bar ends with a slash.
+        // A URL copied from a browser's address bar ends with a slash.
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') && rest.parse::<Ipv6Addr>().is_err() => {
@@ -29,7 +29,7 @@ impl<'a> Parts<'a> {
         Self { scheme, host: host.strip_suffix('.').unwrap_or(host), port }
     }
 
-    /// Its port; browsers leave out the scheme's default.
+    /// Returns the port, or else the scheme's default, which browsers omit.
     fn port_or_default(&self) -> Option<&str> {
         let is = |name: &str| self.scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(name));
         self.port.or_else(|| is("http").then_some("80")).or_else(|| is("https").then_some("443"))
@@ -51,7 +51,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Whether `gateway.allowed_origins` can have this entry.
+/// Returns whether `entry` is valid in `gateway.allowed_origins`.
 #[must_use]
 pub fn is_origin_pattern(entry: &str) -> bool {
     let Parts { scheme, host, port } = Parts::split(entry);

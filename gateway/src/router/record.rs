@@ -1,4 +1,4 @@
-//! Counts a finished HTTP request, and records it for whoever looks for it later.
+//! Records a finished HTTP request in the metrics, the trace and the request logs.
 
 use http::{StatusCode, request::Parts};
 use lineside_gateway_core::{
@@ -19,36 +19,36 @@ impl Exchange<'_> {
     pub(super) fn count(&self, outcome: &Result<HttpResponse, Rejection>, head: &Parts) {
         let (shared, took) = (&self.shard.shared, self.state.arrived.elapsed());
         let failed;
-        let (ended, flight) = match outcome {
+        let (summary, flight) = match outcome {
             Ok(response) => (RequestOutcome::well(response.status), response.flight.as_ref()),
             Err(rejection) => {
                 failed = rejection.flight();
                 (rejection.into(), failed.as_ref())
             }
         };
-        shared.metrics.count_http(self.route, ended.status, took);
-        // The same routes take calls and jobs for which no node works yet.
-        let is_inference = self.works && !outcome.as_ref().is_ok_and(|response| response.node.is_none());
+        shared.metrics.count_http(self.route, summary.status, took);
+        // These routes also accept calls and jobs that have not run on any node.
+        let is_inference = self.may_infer && !outcome.as_ref().is_ok_and(|response| response.node.is_none());
         if let Some(model) = self.state.model.get().filter(|_| is_inference) {
             let exists = || self.shard.models_for(model).iter().any(|known| known.name.as_str() == model);
-            shared.metrics.responded(model, self.route, ended.status, exists);
+            shared.metrics.responded(model, self.route, summary.status, exists);
         }
         let span = self.span.as_ref().filter(|_| is_inference);
         let record = || {
-            let mut record = self.record(flight, &ended);
+            let mut record = self.record(flight, &summary);
             record.limit = outcome.as_ref().err().and_then(|rejection| rejection.limit);
             record.upload_us =
                 head.extensions.get().map_or(0, |upload: &UploadTimes| upload.duration.as_micros() as u64);
             record
         };
         if self.route == endpoints::RPC && outcome.is_ok() && flight.is_some() {
-            // Its call has a record, with the model and the status that this response lacks.
+            // The JSON-RPC call has its own record, with the model and status that this response lacks.
             span.inspect(|span| shared.end_span(span, &record()));
         } else if is_inference || self.caller.is_some() {
             let is_notable = is_inference
-                || ended.status == StatusCode::TOO_MANY_REQUESTS
-                || ended.status == StatusCode::FORBIDDEN;
-            let is_listed = is_notable && shared.lists_request(self.caller.as_ref(), flight, &ended, took);
+                || summary.status == StatusCode::TOO_MANY_REQUESTS
+                || summary.status == StatusCode::FORBIDDEN;
+            let is_listed = is_notable && shared.lists_request(self.caller.as_ref(), flight, &summary, took);
             shared.record_request(is_listed, span, record);
         }
     }
@@ -58,19 +58,20 @@ impl Exchange<'_> {
         let (shared, took) = (&self.shard.shared, self.state.arrived.elapsed());
         shared.metrics.count_http(self.route, CLIENT_GONE, took);
         let message = Some("the client stopped waiting for the response");
-        let ended = RequestOutcome { status: CLIENT_GONE, code: Some(FaultCode::Cancelled.name()), message };
-        let is_listed = self.works && shared.lists_request(self.caller.as_ref(), None, &ended, took);
-        shared.record_request(is_listed, None, || self.record(None, &ended));
+        let summary =
+            RequestOutcome { status: CLIENT_GONE, code: Some(FaultCode::Cancelled.name()), message };
+        let is_listed = self.may_infer && shared.lists_request(self.caller.as_ref(), None, &summary, took);
+        shared.record_request(is_listed, None, || self.record(None, &summary));
     }
 
-    fn record(&self, flight: Option<&Flight>, ended: &RequestOutcome<'_>) -> RequestRecord {
+    fn record(&self, flight: Option<&Flight>, summary: &RequestOutcome<'_>) -> RequestRecord {
         let request = (self.state.id.to_str().unwrap_or_default().to_owned(), self.route, self.state.arrived);
         let mut record = RequestRecord::new(
             self.shard.shared.now_ms(),
             request,
             self.state.model.get().cloned(),
             flight,
-            ended,
+            summary,
         );
         record.client = self.caller.as_ref().and_then(RequestClient::of);
         record

@@ -1,4 +1,4 @@
-//! Which key draws a request to one node.
+//! Affinity keys, which route related requests to the same node.
 
 use lineside_balancer::Policy;
 use lineside_gateway::GatewayConfig;
@@ -28,7 +28,7 @@ async fn a_request_says_in_its_head_or_its_body_with_whom_it_belongs() {
     assert_eq!(key(&gate), None);
     assert_eq!(caller.post_with(infer, &belt, add().to_string()).await.status, 200);
     assert_eq!(key(&gate).as_deref(), Some("belt 4"));
-    // The body knows more than the head, and the node is not told twice.
+    // The body overrides the header, and the key is not also forwarded as a parameter.
     let mut request = add();
     request["parameters"] = json!({"affinity": "part 7"});
     assert_eq!(caller.post_with(infer, &belt, request.to_string()).await.status, 200);
@@ -55,16 +55,16 @@ async fn a_key_that_is_none_is_refused() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
     let long = "x".repeat(129);
-    let words = caller
+    let message = caller
         .post_with("/v2/models/add/infer", &[("X-Lineside-Affinity", &long)], add().to_string())
         .await
         .error(400);
-    assert!(words.contains("X-Lineside-Affinity"), "{words}");
+    assert!(message.contains("X-Lineside-Affinity"), "{message}");
     for wrong in [json!(long), json!(7)] {
         let mut request = add();
         request["parameters"] = json!({"affinity": wrong});
-        let words = caller.post("/v2/models/add/infer", request.to_string()).await.error(400);
-        assert!(words.contains("affinity"), "{words}");
+        let message = caller.post("/v2/models/add/infer", request.to_string()).await.error(400);
+        assert!(message.contains("affinity"), "{message}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A client that writes HTTP by hand, so that it can also write it wrong.
+//! A hand-written HTTP/1.1 client, which can also send malformed requests.
 
 use std::net::SocketAddr;
 
@@ -35,7 +35,7 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    /// Checks that this is an error with everything that an error has, and gives its words.
+    /// Asserts that this is a well-formed error with `status`, and returns its message.
     pub(crate) fn error(&self, status: u16) -> String {
         assert_eq!(self.status, status, "{}", self.text());
         let body = self.json();
@@ -47,7 +47,7 @@ impl Reply {
 }
 
 impl Caller {
-    /// One whose system takes in little of an answer that is not read; by itself Linux would take 32 MiB.
+    /// Connects with a small receive buffer. By default, Linux would buffer up to 32 MiB of an unread response.
     pub(crate) async fn connect_lazily(address: SocketAddr) -> Self {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(64 << 10).unwrap();
@@ -58,24 +58,24 @@ impl Caller {
         Self { stream: TcpStream::connect(address).await.unwrap(), unread: Vec::new() }
     }
 
-    /// The socket, for what is no HTTP/1.1.
+    /// Returns the socket, for protocols other than HTTP/1.1.
     pub(crate) fn into_stream(self) -> TcpStream {
         self.stream
     }
 
-    /// Waits until the answer begins to come, without reading it.
-    pub(crate) async fn answer_begins(&self) {
+    /// Waits for the first byte of the response, without reading it.
+    pub(crate) async fn readable(&self) {
         timeout(PATIENCE, self.stream.readable()).await.expect("an answer comes").unwrap();
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
-    /// One that speaks over a stream which is there already.
+    /// Wraps an established stream.
     pub(crate) fn over(stream: S) -> Self {
         Self { stream, unread: Vec::new() }
     }
 
-    /// Writes as much as the other side takes: one that has closed is no error here.
+    /// Writes `bytes`, ignoring errors from a closed connection.
     pub(crate) async fn write(&mut self, bytes: impl AsRef<[u8]>) {
         let sent = async {
             self.stream.write_all(bytes.as_ref()).await?;
@@ -104,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         self.reply().await
     }
 
-    /// Sends without waiting for the answer.
+    /// Sends a POST without waiting for the response.
     pub(crate) async fn send(&mut self, path: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) {
         let body = body.as_ref();
         let mut head = format!("POST {path} HTTP/1.1\r\nHost: line\r\nContent-Length: {}\r\n", body.len());
@@ -114,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         self.write([head.as_bytes(), b"\r\n", body].concat()).await;
     }
 
-    /// Sends JSON with binary tensors behind it.
+    /// Posts JSON followed by binary tensors.
     pub(crate) async fn post_binary(&mut self, path: &str, json: &Value, tensors: &[&[u8]]) -> Reply {
         let json = json.to_string();
         let length = json.len().to_string();
@@ -126,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         timeout(PATIENCE, self.read_reply()).await.expect("an answer comes")
     }
 
-    /// The answer to a HEAD: its length is that of a body which does not come.
+    /// Reads only the head of a response, as after a HEAD request.
     pub(crate) async fn head(&mut self) -> Reply {
         timeout(PATIENCE, self.read_head()).await.expect("an answer comes")
     }
@@ -184,7 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         }
     }
 
-    /// Reads until this comes, and gives all up to there.
+    /// Reads until `end` arrives, and returns all buffered text.
     pub(crate) async fn text_until(&mut self, end: &str) -> String {
         let found = async {
             loop {
@@ -198,7 +198,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("{end:?} does not come"))
     }
 
-    /// Reads what there is; false at the end.
+    /// Reads the available bytes. Returns false at the end of the stream.
     async fn read(&mut self) -> bool {
         let mut piece = [0; 4096];
         let read = self.stream.read(&mut piece).await.unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Bodies that come and go compressed.
+//! Compression of request and response bodies.
 
 use std::io::{Read, Write};
 
@@ -39,7 +39,7 @@ fn sum() -> String {
     json!({"inputs": [tensor("a", [1.0, 2.0]), tensor("b", [3.0, 4.0])]}).to_string()
 }
 
-/// A binary tensor of so many bytes, its JSON, and that JSON's length.
+/// Returns the JSON and the data of a request with a binary tensor of `length` bytes.
 fn echo(length: usize, wants_binary: bool) -> (String, Vec<u8>) {
     let tensor = json!({"name": "x", "shape": [length], "datatype": "UINT8",
         "parameters": {"binary_data_size": length}});
@@ -71,9 +71,9 @@ async fn the_length_of_the_json_counts_what_is_unpacked() {
     let (json, tensor) = echo(600_000, true);
     let length = json.len().to_string();
     let body = [json.as_bytes(), &tensor].concat();
-    for (encoding, packed) in [("gzip", gzip(&body)), ("deflate", zlib(&body))] {
+    for (encoding, compressed) in [("gzip", gzip(&body)), ("deflate", zlib(&body))] {
         let headers = [("Content-Encoding", encoding), ("Inference-Header-Content-Length", length.as_str())];
-        let reply = gate.caller().await.post_with(ECHO, &headers, packed).await;
+        let reply = gate.caller().await.post_with(ECHO, &headers, compressed).await;
         assert_eq!(reply.status, 200, "{}", reply.text());
         let json_length: usize = reply.header("inference-header-content-length").unwrap().parse().unwrap();
         assert!(reply.body[json_length..] == tensor);
@@ -85,7 +85,7 @@ async fn what_cannot_be_unpacked_is_refused_in_words() {
     let gate = Gate::open();
     let plain = sum();
     let whole = gzip(plain.as_bytes());
-    for (encoding, body, status, words) in [
+    for (encoding, body, status, message) in [
         ("gzip", plain.clone().into_bytes(), 400, "damaged"),
         ("deflate", plain.clone().into_bytes(), 400, "damaged"),
         ("gzip", whole[..whole.len() - 3].to_vec(), 400, "truncated"),
@@ -95,7 +95,7 @@ async fn what_cannot_be_unpacked_is_refused_in_words() {
         ("gzip, gzip", gzip(&whole), 415, "more than once"),
     ] {
         let reply = gate.caller().await.post_with(ADD, &[("Content-Encoding", encoding)], body).await;
-        assert!(reply.error(status).contains(words), "{encoding}: {}", reply.text());
+        assert!(reply.error(status).contains(message), "{encoding}: {}", reply.text());
     }
     assert!(gate.line.calls.lock().unwrap().is_empty());
     assert_eq!(gate.caller().await.post(ADD, plain).await.status, 200);
@@ -103,18 +103,18 @@ async fn what_cannot_be_unpacked_is_refused_in_words() {
 
 #[tokio::test]
 async fn a_bomb_is_stopped_at_the_limit_and_takes_no_more_room_than_that() {
-    // Room for one body of the largest size, and no more.
+    // The memory budget suffices for only one body of the maximum size.
     let max = 1 << 20;
     let gate = Gate::with(GatewayConfig { body_bytes_max: max, bodies_bytes_max: 2 * max, ..config() });
     let bomb = vec![b' '; 64 << 20];
-    for (encoding, packed) in
+    for (encoding, compressed) in
         [("gzip", gzip(&bomb)), ("deflate", zlib(&bomb)), ("deflate", raw_deflate(&bomb))]
     {
-        assert!(packed.len() < 80 << 10, "{}", packed.len());
-        let reply = gate.caller().await.post_with(ADD, &[("Content-Encoding", encoding)], packed).await;
+        assert!(compressed.len() < 80 << 10, "{}", compressed.len());
+        let reply = gate.caller().await.post_with(ADD, &[("Content-Encoding", encoding)], compressed).await;
         assert!(reply.error(413).contains("body_bytes_max"), "{}", reply.text());
     }
-    // All of the room is free again.
+    // All memory has been released.
     let padded = format!("{}{}", sum(), " ".repeat(max - 10_000));
     let reply =
         gate.caller().await.post_with(ADD, &[("Content-Encoding", "gzip")], gzip(padded.as_bytes())).await;

@@ -1,4 +1,4 @@
-//! The engineer's methods and routes: who may call them, and what reaches the member.
+//! Commissioning methods and routes: authorisation, and which calls reach the member.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use lineside_gateway::{
 use lineside_wire::Fault;
 use serde_json::{Value, json};
 
-use crate::{gate::Gate, keys::Office};
+use crate::{gate::Gate, keys::TestCa};
 
 /// Every route, with a body that it accepts.
 const ROUTES: [(&str, &str, &str); 4] = [
@@ -46,16 +46,16 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// A member that agrees to everything, and counts what reaches it.
+/// A fake backend that accepts and counts all calls.
 #[derive(Default)]
-pub(crate) struct Workbench(AtomicUsize);
+pub(crate) struct FakeCommissioning(AtomicUsize);
 
-impl Workbench {
-    /// The gateway serves it until the result is dropped.
+impl FakeCommissioning {
+    /// Installs the backend, which the gateway serves until the result is dropped.
     pub(crate) fn at(gate: &Gate) -> Arc<Self> {
-        let workbench = Arc::<Self>::default();
-        gate.services.set_commissioning(&workbench);
-        workbench
+        let backend = Arc::<Self>::default();
+        gate.services.set_commissioning(&backend);
+        backend
     }
 
     fn give<T: Send + 'static>(&self, result: T) -> BoxFuture<'_, Result<T, Fault>> {
@@ -64,7 +64,7 @@ impl Workbench {
     }
 }
 
-impl Commissioning for Workbench {
+impl Commissioning for FakeCommissioning {
     fn call(&self, call: Call, _: Engineer) -> BoxFuture<'_, Result<Value, Fault>> {
         self.give(match call {
             Call::GetSettings(_) => {
@@ -121,7 +121,7 @@ impl Commissioning for Workbench {
     }
 }
 
-/// Sends every request with this key. Returns how many were answered without an error.
+/// Sends every request with `key`, and returns how many succeeded.
 async fn granted(gate: &Gate, key: Option<&str>) -> usize {
     let rpc =
         |(method, params)| json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
@@ -147,12 +147,12 @@ async fn granted(gate: &Gate, key: Option<&str>) -> usize {
 #[tokio::test]
 async fn only_an_engineer_for_all_models_reaches_the_member() {
     let gate = Gate::open();
-    let workbench = Workbench::at(&gate);
+    let backend = FakeCommissioning::at(&gate);
     assert_eq!(granted(&gate, None).await, 0, "an open gateway's anonymous callers");
 
-    let office = Office::new();
+    let ca = TestCa::new();
     let key = |name, methods: Vec<String>, models: &str| {
-        office.key(&ApiKeyOrder { methods, models: vec![models.to_owned()], ..Office::order(name) })
+        ca.key(&ApiKeyOrder { methods, models: vec![models.to_owned()], ..TestCa::order(name) })
     };
     let denied = [
         key("wildcard", vec!["*".to_owned()], "*"),
@@ -161,21 +161,21 @@ async fn only_an_engineer_for_all_models_reaches_the_member() {
         key("paint-shop", KeyRole::Engineer.methods(), "add*"),
     ];
     let engineer = key("engineer", KeyRole::Engineer.methods(), "*");
-    office.tell(&gate);
+    ca.publish_keys(&gate);
     for key in &denied {
         assert_eq!(granted(&gate, Some(key)).await, 0);
     }
-    assert_eq!(workbench.0.load(Ordering::Relaxed), 0);
+    assert_eq!(backend.0.load(Ordering::Relaxed), 0);
 
     let all = ROUTES.len() + calls().len();
     assert_eq!(granted(&gate, Some(&engineer)).await, all);
-    assert_eq!(workbench.0.load(Ordering::Relaxed), all);
+    assert_eq!(backend.0.load(Ordering::Relaxed), all);
 }
 
 #[tokio::test]
 async fn a_camera_test_fails_with_its_code_and_never_repeats_the_password() {
     let gate = Gate::open();
-    let _workbench = Workbench::at(&gate);
+    let _commissioning = FakeCommissioning::at(&gate);
     let login = gate.shared.auth.make_login().to_string();
     for (body, status, code) in [
         (r#"{"settings":{},"password":"hunter2"}"#, 502, "camera_login"),

@@ -1,4 +1,4 @@
-//! Every datatype through the gateway and back, in every form that it has.
+//! Round trips of every datatype in every encoding.
 
 use lineside_wire::{Datatype, bytes_tensor};
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use crate::gate::Gate;
 
 const ECHO: &str = "/v2/models/echo/infer";
 
-/// Two elements at the borders of each type: as JSON where that has a form, and as bytes.
+/// Two boundary values of each datatype: as JSON if representable, and as bytes.
 fn samples() -> Vec<(Datatype, Option<Value>, Vec<u8>)> {
     let all = Datatype::ALL.into_iter().map(|datatype| {
         let (json, bytes) = match datatype {
@@ -43,7 +43,7 @@ fn samples() -> Vec<(Datatype, Option<Value>, Vec<u8>)> {
     all.collect()
 }
 
-/// The bytes as base64, written here on its own.
+/// A base64 encoder that is independent of the gateway's.
 fn base64(bytes: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
@@ -78,7 +78,7 @@ async fn every_datatype_comes_back_in_each_form_that_was_asked_for() {
         .flatten()
         .collect();
         for (input, binary) in given {
-            // Binary, for all and for this one.
+            // Binary, requested for all outputs and for one.
             for request in [
                 json!({"inputs": [input], "parameters": {"binary_data_output": true}}),
                 json!({"inputs": [input], "outputs": [{"name": "x", "parameters": {"binary_data": true}}]}),
@@ -88,7 +88,7 @@ async fn every_datatype_comes_back_in_each_form_that_was_asked_for() {
                 let length: usize = reply.header("inference-header-content-length").unwrap().parse().unwrap();
                 assert_eq!(reply.body[length..], bytes, "{request}");
             }
-            // Base64, likewise.
+            // Base64, requested for all outputs and for one.
             for request in [
                 json!({"inputs": [input], "encoding": "base64"}),
                 json!({"inputs": [input], "outputs": [{"name": "x", "encoding": "base64"}]}),
@@ -101,7 +101,7 @@ async fn every_datatype_comes_back_in_each_form_that_was_asked_for() {
                     (&json!("base64"), &json!(base64(&bytes)))
                 );
             }
-            // JSON, where there is such a form.
+            // JSON, if it can represent the datatype.
             let reply = caller.post_binary(ECHO, &json!({"inputs": [input]}), &[binary]).await;
             match &as_json {
                 Some(data) => {
@@ -110,8 +110,8 @@ async fn every_datatype_comes_back_in_each_form_that_was_asked_for() {
                     assert_eq!(output["data"].to_string(), data.to_string(), "{datatype}");
                 }
                 None => {
-                    let words = reply.error(400);
-                    assert!(words.contains("binary_data_output"), "{words}");
+                    let message = reply.error(400);
+                    assert!(message.contains("binary_data_output"), "{message}");
                 }
             }
         }
@@ -125,8 +125,8 @@ async fn half_floats_in_json_are_refused_with_the_way_out() {
     for datatype in ["FP16", "BF16"] {
         let request =
             json!({"inputs": [{"name": "x", "shape": [1], "datatype": datatype, "data": [1.0]}]}).to_string();
-        let words = caller.post(ECHO, request).await.error(400);
-        assert!(words.contains("binary_data_size") && words.contains("base64"), "{words}");
+        let message = caller.post(ECHO, request).await.error(400);
+        assert!(message.contains("binary_data_size") && message.contains("base64"), "{message}");
     }
 }
 
@@ -136,8 +136,8 @@ async fn bytes_that_are_no_text_need_a_form_that_holds_them() {
     let mut caller = gate.caller().await;
     let tensor = bytes_tensor([&b"\xff\0"[..]]).unwrap();
     let input = json!({"name": "x", "shape": [1], "datatype": "BYTES", "encoding": "base64", "data": base64(&tensor)});
-    let words = caller.post(ECHO, json!({"inputs": [input]}).to_string()).await.error(400);
-    assert!(words.contains("holds non-UTF-8 data") && words.contains("base64"), "{words}");
+    let message = caller.post(ECHO, json!({"inputs": [input]}).to_string()).await.error(400);
+    assert!(message.contains("holds non-UTF-8 data") && message.contains("base64"), "{message}");
     let reply = caller.post(ECHO, json!({"inputs": [input], "encoding": "base64"}).to_string()).await;
     assert_eq!(reply.json()["outputs"][0]["data"], base64(&tensor));
 }

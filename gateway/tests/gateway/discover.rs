@@ -1,4 +1,4 @@
-//! `rpc.discover`: the document says what there is, and what there is is as the document says.
+//! `rpc.discover`: the document lists every method, and the methods conform to it.
 
 use lineside_wire::{ModelState, testing};
 use serde_json::{Value, json};
@@ -7,18 +7,18 @@ use crate::{
     gate::Gate,
     jobs,
     line::PRESS,
-    manage::{KEY, MadeUp, RECORD},
-    socket::{Socket, Words},
+    manage::{FakeBackend, KEY, RECORD},
+    socket::{Received, Socket},
     tasks,
 };
 
-/// Stands for the id of a job that there is.
+/// A placeholder for the id of an existing job.
 const JOB: &str = "of a job";
 
-/// The id of a request whose picture is kept.
+/// The id of a request whose image is kept.
 const PICTURE: &str = "part-7";
 
-/// A call of each method that brings a result.
+/// Returns a valid call of each method.
 pub(crate) fn calls() -> Vec<(&'static str, Value)> {
     let number = |name: &str| json!({"name": name, "shape": [1], "datatype": "FP32", "data": [2]});
     vec![
@@ -80,7 +80,7 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
     .collect()
 }
 
-/// A schema of the document, as far as the document's own schemas go: type, required, properties, items, enum, limits.
+/// Validates `value` against the keywords that the document uses: type, required, properties, items, enum and limits.
 fn check(document: &Value, schema: &Value, value: &Value, at: &str) {
     if let Some(target) = schema["$ref"].as_str() {
         let target = document.pointer(target.strip_prefix('#').unwrap()).unwrap();
@@ -133,18 +133,18 @@ fn check(document: &Value, schema: &Value, value: &Value, at: &str) {
 async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says() {
     let gate = tasks::gate_with(lineside_gateway::GatewayConfig { recent: 1, ..crate::gate::config() });
     gate.line.further.lock().unwrap().push(crate::language::talk());
-    let _home = jobs::take_without_running(&gate);
+    let _home = jobs::accept_without_running(&gate);
     let _press = crate::stations::Press::at(&gate);
-    let _records = MadeUp("add").records_at(&gate);
-    let _workbench = crate::commissioning::Workbench::at(&gate);
-    // The made-up cluster never loads what is pushed.
+    let _records = FakeBackend("add").records_at(&gate);
+    let _commissioning = crate::commissioning::FakeCommissioning::at(&gate);
+    // The fake cluster never loads pushed models.
     let samples = ["surface-defects", "part-finder", "tray-inspection"];
     gate.line.further.lock().unwrap().extend(samples.map(|name| testing::model(name, ModelState::Ready)));
-    // Who started the gateway may do all of it.
+    // The local login has all permissions.
     let login = gate.shared.auth.make_login().to_string();
     let own = [("X-Api-Key", login.as_str())];
     let job = r#"{"model":"add","input":{}}"#;
-    let taken = gate.caller().await.post_with("/v1/predictions", &own, job).await.json();
+    let accepted = gate.caller().await.post_with("/v1/predictions", &own, job).await.json();
     let named = [("X-Request-Id", PICTURE)];
     let picture = b"\xff\xd8\xff\xe0 made up";
     let judged = gate.caller().await.post_with("/v2/models/surface/predict", &named, picture).await;
@@ -155,11 +155,11 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
     let names: Vec<_> = methods.iter().map(|method| method["name"].as_str().unwrap()).collect();
     assert_eq!(names, calls().iter().map(|(name, _)| *name).collect::<Vec<_>>());
     let mut rows = Vec::from_iter(calls().into_iter().zip(methods));
-    // It ends the login that the others need.
+    // Log out last, since the other calls need the login.
     rows.sort_by_key(|((name, _), _)| *name == "auth.logout");
     for ((name, mut params), method) in rows {
         if params["id"] == JOB {
-            params["id"] = taken["id"].clone();
+            params["id"] = accepted["id"].clone();
         }
         for param in method["params"].as_array().unwrap() {
             match params.get(param["name"].as_str().unwrap()) {
@@ -171,8 +171,8 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
         assert!(answer.get("result").is_some(), "{name}: {answer}");
         check(&document, &method["result"]["schema"], &answer["result"], name);
         if name.ends_with(".watch") && name != "jobs.watch" {
-            let Words::Text(news) = socket.hear().await else { panic!("no news") };
-            assert_eq!(news["method"], "$/subscription");
+            let Received::Text(update) = socket.receive().await else { panic!("no news") };
+            assert_eq!(update["method"], "$/subscription");
         }
     }
 }
@@ -180,21 +180,21 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
 #[tokio::test]
 async fn the_document_is_the_same_over_http_and_its_errors_are_those_that_come() {
     let gate = Gate::open();
-    let _home = jobs::take_without_running(&gate);
+    let _home = jobs::accept_without_running(&gate);
     let mut caller = gate.caller().await;
-    let mut ask = async |method: &str, params: Value| {
+    let mut call = async |method: &str, params: Value| {
         let body = json!({"jsonrpc": "2.0", "method": method, "params": params, "id": 1}).to_string();
         caller.post("/rpc", body).await.json()
     };
-    let document = ask("rpc.discover", json!({})).await["result"].clone();
+    let document = call("rpc.discover", json!({})).await["result"].clone();
     assert!(document["openrpc"].as_str().unwrap().starts_with("1.3."), "{}", document["openrpc"]);
     for method in document["methods"].as_array().unwrap() {
-        // Without params each is either answered or wrong in its params; those of another wire say so.
-        let answer = ask(method["name"].as_str().unwrap(), json!({})).await;
+        // Without params a call may fail, but only the methods of another transport are not found.
+        let answer = call(method["name"].as_str().unwrap(), json!({})).await;
         let elsewhere = method["servers"].is_array();
         assert_eq!(answer["error"]["code"] == -32601, elsewhere, "{answer}");
     }
-    let error = ask("models.get", json!({"model": "paint"})).await["error"].clone();
-    let told = &document["components"]["errors"]["MODEL_NOT_FOUND"];
-    assert_eq!((&error["code"], &error["data"]["name"]), (&told["code"], &told["data"]["name"]));
+    let error = call("models.get", json!({"model": "paint"})).await["error"].clone();
+    let documented = &document["components"]["errors"]["MODEL_NOT_FOUND"];
+    assert_eq!((&error["code"], &error["data"]["name"]), (&documented["code"], &documented["data"]["name"]));
 }

@@ -12,7 +12,7 @@ use crate::{
 const CSV: &str = "temperature;pressure\r\n71,5;2\r\n";
 const JPEG: &[u8] = b"\xff\xd8\xff\xe0";
 
-/// The input's name, its content type and its element, as the node got them last.
+/// Returns the input name, content type and element of the last call to the node.
 fn received(gate: &Gate) -> (String, Option<String>, Vec<u8>) {
     let (call, chunks) = gate.line.last_call();
     let content_type = match call.params.parameters.get("content_type") {
@@ -88,8 +88,8 @@ async fn a_model_whose_task_was_rejected_says_why() {
     let gate = tasks::gate();
     let task_rejection = "speech recognition is not supported".to_owned();
     add_model(&gate, "whisper", ModelState::Ready, EngineInfo { task_rejection, ..EngineInfo::default() });
-    let words = gate.caller().await.post("/v2/models/whisper/predict", "RIFF").await.error(400);
-    assert!(words.ends_with("task: speech recognition is not supported"), "{words}");
+    let message = gate.caller().await.post("/v2/models/whisper/predict", "RIFF").await.error(400);
+    assert!(message.ends_with("task: speech recognition is not supported"), "{message}");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ mod gateway;
 #[path = "../../../tests/fuzz/src/stable.rs"]
 mod stable;
 
-/// Neighbours that each target tries: a second or two in an unoptimised build.
+/// The number of mutated seeds per target: a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 20_000;
 
 #[test]

@@ -1,4 +1,4 @@
-//! A real gateway on a port of its own, with a made-up cluster behind it.
+//! A real gateway on an ephemeral port, backed by a fake cluster.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -35,15 +35,20 @@ pub(crate) fn config() -> GatewayConfig {
     }
 }
 
-/// How long an impatient gateway waits. Good clients have no longer either, so it needs [`Gate::paused`].
-pub(crate) const MOMENT: Duration = Duration::from_millis(200);
+/// The timeout of [`with_short_timeouts`]. It also applies to well-behaved clients, so it needs [`Gate::paused`].
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The step of [`Gate::ticking`], well below every timeout.
 const TICK: Duration = Duration::from_millis(10);
 
-/// The same for a gateway that waits only so long for a client to say something.
-pub(crate) fn impatient(config: GatewayConfig) -> GatewayConfig {
-    GatewayConfig { first_byte_max: MOMENT, head_max: MOMENT, keep_alive: MOMENT, ..config }
+/// Sets the first byte, head and keep-alive timeouts to [`SHORT_TIMEOUT`].
+pub(crate) fn with_short_timeouts(config: GatewayConfig) -> GatewayConfig {
+    GatewayConfig {
+        first_byte_max: SHORT_TIMEOUT,
+        head_max: SHORT_TIMEOUT,
+        keep_alive: SHORT_TIMEOUT,
+        ..config
+    }
 }
 
 pub(crate) struct Gate {
@@ -134,12 +139,12 @@ impl Gate {
         Caller::connect(self.address).await
     }
 
-    /// A caller that takes in little of what it does not read.
+    /// Connects a caller with a small receive buffer.
     pub(crate) async fn lazy_caller(&self) -> Caller {
         Caller::connect_lazily(self.address).await
     }
 
-    /// Waits until the server has ended, and gives how.
+    /// Waits for the server to stop, and returns its result.
     pub(crate) async fn closed(mut self) -> Result<(), GatewayError> {
         let mut serving = std::mem::take(&mut self.serving);
         self.ticking(timeout(PATIENCE, serving.join_next()))
@@ -149,7 +154,7 @@ impl Gate {
             .unwrap()
     }
 
-    /// The value of a metric, 0 where it is not there.
+    /// Returns the value of a metric, or 0 if it is absent.
     pub(crate) async fn metric(&self, name: &str) -> f64 {
         let text = self.caller().await.get("/metrics").await.text();
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::{gate::Gate, line::Line};
 
-/// Adds a model that gives back what it is given.
-fn further(line: &Arc<Line>, name: &str, inputs: &[(&str, Datatype, &[i64])]) {
+/// Adds a model that echoes its inputs.
+fn add_model(line: &Arc<Line>, name: &str, inputs: &[(&str, Datatype, &[i64])]) {
     let spec = |(name, datatype, shape): &(&str, Datatype, &[i64])| TensorSpec {
         name: (*name).to_owned(),
         datatype: *datatype,
@@ -25,7 +25,7 @@ fn further(line: &Arc<Line>, name: &str, inputs: &[(&str, Datatype, &[i64])]) {
 #[tokio::test]
 async fn fields_become_tensors_and_tensors_fields() {
     let gate = Gate::open();
-    further(
+    add_model(
         &gate.line,
         "talk",
         &[("text_input", Datatype::Bytes, &[-1, 1]), ("seed", Datatype::Int64, &[1])],
@@ -72,7 +72,7 @@ async fn tensors_of_several_elements_are_arrays() {
 #[tokio::test]
 async fn a_stream_is_one_event_and_no_more() {
     let gate = Gate::open();
-    further(&gate.line, "talk", &[("text_input", Datatype::Bytes, &[-1])]);
+    add_model(&gate.line, "talk", &[("text_input", Datatype::Bytes, &[-1])]);
     let mut caller = gate.caller().await;
     for path in ["/v2/models/talk/generate_stream", "/v2/models/talk/versions/2/generate_stream/"] {
         let reply = caller.post(path, r#"{"id":"1","text_input":"zwei\nZeilen","stream":true}"#).await;
@@ -90,7 +90,7 @@ async fn a_stream_is_one_event_and_no_more() {
             json!({"id": "1", "model_name": "talk", "model_version": "2", "text_input": "zwei\nZeilen"})
         );
     }
-    // What fails before the first event is an error like any other.
+    // A failure before the first event is an ordinary error response.
     let reply = caller.post("/v2/models/talk/generate_stream", "{}").await;
     assert!(reply.error(400).contains("\"text_input\" is missing"));
     caller.post("/v2/models/paint/generate_stream", "{}").await.error(404);
@@ -99,7 +99,7 @@ async fn a_stream_is_one_event_and_no_more() {
 #[tokio::test]
 async fn a_request_that_the_model_does_not_understand_is_told_what_it_takes() {
     let gate = Gate::open();
-    further(&gate.line, "half-in", &[("x", Datatype::Fp16, &[1])]);
+    add_model(&gate.line, "half-in", &[("x", Datatype::Fp16, &[1])]);
     let mut caller = gate.caller().await;
     for (model, body, status, expected) in [
         (
@@ -120,8 +120,8 @@ async fn a_request_that_the_model_does_not_understand_is_told_what_it_takes() {
         ("nan", "{}", 404, "Request for unknown model"),
     ] {
         let reply = caller.post(&format!("/v2/models/{model}/generate"), body).await;
-        let words = reply.error(status);
-        assert!(words.contains(expected), "{model} {body}: {words}");
+        let message = reply.error(status);
+        assert!(message.contains(expected), "{model} {body}: {message}");
     }
     let deep = format!(r#"{{"a":{0}1{1},"b":[1,2]}}"#, "[".repeat(100_000), "]".repeat(100_000));
     assert!(caller.post("/v2/models/add/generate", deep).await.error(400).contains("deeper than 8"));

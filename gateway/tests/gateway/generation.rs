@@ -1,4 +1,4 @@
-//! Texts by a made-up language model: whole and as events, and what becomes of those that break off.
+//! Text generation with a fake language model: complete, streamed and interrupted.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ fn chat(text: &str, more: &Value) -> String {
     request.to_string()
 }
 
-/// The data of each event; `null` for the mark of the end.
+/// Returns the data of each event, with `null` for the end marker.
 fn events(reply: &Reply) -> Vec<Value> {
     assert_eq!(reply.header("content-type"), Some("text/event-stream; charset=utf-8"));
     let text = reply.text();
@@ -41,30 +41,30 @@ async fn a_text_comes_whole_or_token_by_token_and_says_what_it_took() {
     assert_eq!(reply.header("x-lineside-attempts"), Some("2"));
 
     let options = json!({"stream": true, "max_tokens": 2, "stream_options": {"include_usage": true}});
-    let told = events(&caller.post("/v1/chat/completions", chat("Why?", &options)).await);
+    let chunks = events(&caller.post("/v1/chat/completions", chat("Why?", &options)).await);
     let deltas: Vec<_> =
-        told.iter().filter_map(|event| event["choices"][0]["delta"]["content"].as_str()).collect();
-    assert_eq!((deltas.concat(), told.len()), ("1 2 ".to_owned(), 5));
-    assert_eq!((&told[2]["choices"][0]["finish_reason"], &told[4]), (&json!("length"), &Value::Null));
-    assert_eq!(told[3]["usage"]["total_tokens"], 7);
+        chunks.iter().filter_map(|event| event["choices"][0]["delta"]["content"].as_str()).collect();
+    assert_eq!((deltas.concat(), chunks.len()), ("1 2 ".to_owned(), 5));
+    assert_eq!((&chunks[2]["choices"][0]["finish_reason"], &chunks[4]), (&json!("length"), &Value::Null));
+    assert_eq!(chunks[3]["usage"]["total_tokens"], 7);
 
     let body = json!({"text_input": "Why?", "parameters": {"max_tokens": 2}}).to_string();
-    let told = events(&caller.post("/v2/models/talk/generate_stream", body).await);
-    assert_eq!(told[1]["text_output"], "2 ");
+    let chunks = events(&caller.post("/v2/models/talk/generate_stream", body).await);
+    assert_eq!(chunks[1]["text_output"], "2 ");
 }
 
 #[tokio::test]
 async fn more_prompts_than_a_node_writes_at_once_take_turns() {
     let gate = gate();
     let mut caller = gate.caller().await;
-    let ask = |stream: bool| json!({"prompt": vec!["Why?"; 12], "n": 2, "stream": stream}).to_string();
-    let answer = caller.post("/v1/completions", ask(false)).await.json();
+    let request = |stream: bool| json!({"prompt": vec!["Why?"; 12], "n": 2, "stream": stream}).to_string();
+    let answer = caller.post("/v1/completions", request(false)).await.json();
     let texts: Vec<_> = answer["choices"].as_array().unwrap().iter().map(|choice| &choice["text"]).collect();
     assert_eq!(texts, [&json!("1 2 3 "); 24]);
-    let told = events(&caller.post("/v1/completions", ask(true)).await);
-    let ends = told.iter().filter(|event| event["choices"][0]["finish_reason"] == "length").count();
-    assert_eq!((ends, told.last()), (24, Some(&Value::Null)));
-    // What is wrong with one of the first has a status.
+    let chunks = events(&caller.post("/v1/completions", request(true)).await);
+    let ends = chunks.iter().filter(|event| event["choices"][0]["finish_reason"] == "length").count();
+    assert_eq!((ends, chunks.last()), (24, Some(&Value::Null)));
+    // A failure among the first prompts sets the HTTP status.
     let body = json!({"prompt": ["Why?", "busy"], "stream": true}).to_string();
     assert_eq!(caller.post("/v1/completions", body).await.status, 503);
 }
@@ -74,10 +74,10 @@ async fn a_text_that_breaks_off_says_so_in_its_last_event() {
     let gate = gate();
     let mut caller = gate.caller().await;
     let reply = caller.post("/v1/chat/completions", chat("lost", &json!({"stream": true}))).await;
-    let told = events(&reply);
-    assert_eq!((reply.status, told.len()), (200, 3));
-    assert!(told[2]["error"]["message"].as_str().unwrap().contains("reset"), "{told:?}");
-    // Not streamed, the error has its status.
+    let chunks = events(&reply);
+    assert_eq!((reply.status, chunks.len()), (200, 3));
+    assert!(chunks[2]["error"]["message"].as_str().unwrap().contains("reset"), "{chunks:?}");
+    // Without streaming, the error sets the HTTP status.
     let reply = caller.post("/v1/chat/completions", chat("lost", &json!({}))).await;
     assert_eq!(reply.status, 502, "{}", reply.text());
     let reply = caller.post("/v1/completions", r#"{"prompt": "busy", "stream": true}"#).await;
@@ -89,7 +89,7 @@ async fn a_text_that_breaks_off_says_so_in_its_last_event() {
 async fn what_is_no_request_for_a_text_is_refused_in_words() {
     let gate = gate();
     let mut caller = gate.caller().await;
-    for (path, body, status, words) in [
+    for (path, body, status, message) in [
         ("/v1/chat/completions", chat("x", &json!({"model": "add"})), 400, "add is not a language model"),
         ("/v1/chat/completions", chat("x", &json!({"model": "sing"})), 404, "sing"),
         ("/v1/chat/completions", chat("x", &json!({"n": 100})), 400, "from 1 to 8"),
@@ -103,6 +103,6 @@ async fn what_is_no_request_for_a_text_is_refused_in_words() {
     ] {
         let reply = caller.post(path, &body).await;
         assert_eq!(reply.status, status, "{body}: {}", reply.text());
-        assert!(reply.text().contains(words), "{body}: {}", reply.text());
+        assert!(reply.text().contains(message), "{body}: {}", reply.text());
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP/2 with prior knowledge: as clients speak it, and as attackers do.
+//! HTTP/2 with prior knowledge, from well-behaved and hostile clients.
 
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
@@ -17,9 +17,9 @@ use tokio::{
     time::timeout,
 };
 
-use crate::gate::{Gate, MOMENT, config};
+use crate::gate::{Gate, SHORT_TIMEOUT, config};
 
-/// A client that does it right.
+/// A well-behaved client.
 pub(crate) struct Session {
     sender: SendRequest<Full<Bytes>>,
     driver: JoinSet<hyper::Result<()>>,
@@ -127,7 +127,7 @@ impl Raw {
         timeout(PATIENCE, next).await.expect("a frame comes, or the end")
     }
 
-    /// Reads on to a frame of this kind on this stream.
+    /// Skips to the next frame of this kind on this stream, and returns its payload.
     async fn wait_for(&mut self, kind: u8, stream: u32) -> Vec<u8> {
         loop {
             let (seen, _, of, payload) = self.next().await.expect("the connection stands");
@@ -137,13 +137,13 @@ impl Raw {
         }
     }
 
-    /// Reads to the end, and says whether leave was taken.
+    /// Reads until the connection closes, and returns whether a GOAWAY arrived.
     async fn closed(&mut self) -> bool {
-        let mut leave = false;
+        let mut saw_goaway = false;
         while let Some((kind, ..)) = self.next().await {
-            leave |= kind == GOAWAY;
+            saw_goaway |= kind == GOAWAY;
         }
-        leave
+        saw_goaway
     }
 }
 
@@ -181,7 +181,7 @@ async fn many_requests_run_side_by_side_on_one_connection() {
     }
     eventually("all wait", async || gate.line.waiting.load(Ordering::SeqCst) == 20).await;
     assert_eq!(session.get("/livez").await.status(), 200);
-    // Who goes away takes its call back, and nobody else's.
+    // Resetting a stream cancels its call, and leaves the connection usable.
     waiting.abort_all();
     while waiting.join_next().await.is_some() {}
     eventually("the calls are dropped", async || gate.line.dropped.load(Ordering::SeqCst) == 20).await;
@@ -210,10 +210,10 @@ async fn errors_are_the_same_as_over_http_1() {
 
 #[tokio::test]
 async fn a_connection_without_requests_is_closed_in_order() {
-    let gate = Gate::paused(GatewayConfig { keep_alive: MOMENT, ..config() });
+    let gate = Gate::paused(GatewayConfig { keep_alive: SHORT_TIMEOUT, ..config() });
     let mut idle = Raw::open(&gate, &[]).await;
     assert!(gate.ticking(idle.closed()).await, "no leave was taken");
-    // A request that takes longer is no idleness, and neither is one that never ends its head any help.
+    // A slow request keeps a connection alive, but an unfinished header block does not.
     let mut session = Session::open(gate.address).await;
     let mut sender = session.sender.clone();
     let mut waiting = JoinSet::new();
@@ -259,7 +259,7 @@ async fn a_flood_of_resets_ends_the_connection_and_nothing_else() {
                 break;
             }
             if at_once == 1 {
-                // The gateway gets its turn between two of them, and so cannot see that they come in a flood.
+                // Let the gateway accept each stream, so that the resets do not pile up as pending.
                 tokio::task::yield_now().await;
             }
         }
@@ -299,8 +299,8 @@ async fn a_head_that_is_too_long_is_refused_and_a_foreign_header_of_http_1_too()
     let mut session = Session::open(gate.address).await;
     let long =
         Request::get("http://line/v2").header("x", "y".repeat(40 << 10)).body(Full::default()).unwrap();
-    let refused = session.send(long).await;
-    assert!(refused.is_err() || refused.is_ok_and(|reply| reply.status() == 431));
+    let rejected = session.send(long).await;
+    assert!(rejected.is_err() || rejected.is_ok_and(|reply| reply.status() == 431));
     let mut raw = Raw::open(&gate, &[]).await;
     let literal = |name: &str, value: &str| {
         let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
@@ -337,13 +337,13 @@ async fn the_port_for_grpc_names_the_one_for_everything_else() {
     let grpc = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let gate = Gate::with(GatewayConfig { grpc, ..config() });
     let address = gate.grpc_address.unwrap();
-    let words = format!("HTTP is served at port {}", gate.address.port());
+    let message = format!("HTTP is served at port {}", gate.address.port());
     let mut caller = crate::caller::Caller::connect(address).await;
     let reply = caller.get("/v2").await;
-    assert!(reply.error(404).contains(&words), "{}", reply.text());
+    assert!(reply.error(404).contains(&message), "{}", reply.text());
     caller.closed().await;
     let reply = Session::open(address).await.get("/v2").await;
     assert_eq!(reply.status(), 404);
-    assert!(String::from_utf8_lossy(reply.body()).contains(&words));
+    assert!(String::from_utf8_lossy(reply.body()).contains(&message));
     assert_eq!(gate.caller().await.get("/v2").await.status, 200);
 }

@@ -1,4 +1,4 @@
-//! What hostile and broken clients send, and what becomes of them.
+//! Hostile and broken clients.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -6,16 +6,16 @@ use lineside_gateway::GatewayConfig;
 use lineside_testing::eventually;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::gate::{Gate, MOMENT, config, impatient};
+use crate::gate::{Gate, SHORT_TIMEOUT, config, with_short_timeouts};
 
 const REQUEST: &str = r#"{"inputs":[]}"#;
 
-/// Sends a head, and expects this refusal and the end of the connection.
-async fn refused(gate: &Gate, head: &str, status: u16, words: &str) {
+/// Sends a request head, and asserts that it is rejected and the connection closed.
+async fn assert_rejected(gate: &Gate, head: &str, status: u16, message: &str) {
     let mut caller = gate.caller().await;
     caller.write(head).await;
     let reply = caller.reply().await;
-    assert!(reply.error(status).contains(words), "{head:.200}: {}", reply.text());
+    assert!(reply.error(status).contains(message), "{head:.200}: {}", reply.text());
     assert_eq!(reply.header("connection"), Some("close"), "{head:.200}");
     caller.closed().await;
 }
@@ -26,7 +26,7 @@ async fn a_head_that_two_readers_could_read_in_two_ways_is_refused() {
     let infer = "POST /v2/models/echo/infer HTTP/1.1\r\n";
     let chunked = "Transfer-Encoding: chunked\r\n";
     let end = "\r\n0\r\n\r\n";
-    for (head, words) in [
+    for (head, message) in [
         (format!("{infer}Host: x\r\nContent-Length: 5\r\n{chunked}{end}"), "both Content-Length"),
         (format!("{infer}Host: x\r\n{chunked}Content-Length: 5\r\n{end}"), "both Content-Length"),
         (format!("{infer}Host: x\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\nhello"), "not valid HTTP"),
@@ -46,10 +46,10 @@ async fn a_head_that_two_readers_could_read_in_two_ways_is_refused() {
             "body of the request is broken",
         ),
     ] {
-        refused(&gate, &head, 400, words).await;
+        assert_rejected(&gate, &head, 400, message).await;
     }
     assert!(gate.line.calls.lock().unwrap().is_empty(), "one of them reached the cluster");
-    // Their legal neighbours.
+    // Similar requests that are valid.
     for head in [
         "GET /v2 HTTP/1.1\r\nHost: press-7.line:8080\r\n\r\n",
         "GET /v2 HTTP/1.1\r\nHost: [fd00::1]:8080\r\n\r\n",
@@ -78,17 +78,17 @@ async fn first_bytes_that_come_one_by_one_are_understood() {
         caller.write(byte).await;
     }
     caller.reply().await.error(405);
-    // Too few to say what it will be, and then no more.
+    // The client stalls before its protocol can be detected.
     let gate = Gate::with(GatewayConfig { head_max: Duration::from_millis(150), ..config() });
     let mut undecided = gate.caller().await;
     undecided.write("P").await;
     undecided.closed().await;
 }
 
-/// V12 of the facts.
+/// A Slowloris attack (V12).
 #[tokio::test]
 async fn two_hundred_heads_that_never_end_are_all_closed_and_a_request_is_served_meanwhile() {
-    let gate = Gate::paused(GatewayConfig { head_max: MOMENT, ..config() });
+    let gate = Gate::paused(GatewayConfig { head_max: SHORT_TIMEOUT, ..config() });
     let mut slow = Vec::new();
     for part in ["G", "PO", "GET /v2 HT", "GET /v2 HTTP/1.1\r\nHost: x\r\nX-A"].iter().cycle().take(200) {
         let mut caller = gate.caller().await;
@@ -112,9 +112,9 @@ async fn a_length_cannot_be_hidden_in_a_head_that_begins_before_its_turn() {
     caller.send("/v2/models/slow/infer", &[], REQUEST).await;
     eventually("the call waits", async || gate.line.waiting.load(std::sync::atomic::Ordering::SeqCst) == 1)
         .await;
-    // The part with the length comes while the gateway is busy and does not look.
+    // `Content-Length` arrives while the connection is busy, so the raw head does not capture it.
     caller.write("POST /v2/models/echo/infer HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nX: ").await;
-    // The gateway has surely read that when it answers another connection after it.
+    // Once the gateway has served later connections, it must have read those bytes.
     for _ in 0..3 {
         assert_eq!(gate.caller().await.get("/livez").await.status, 200);
     }
@@ -135,16 +135,16 @@ async fn too_many_headers_and_too_long_ones_are_refused_in_words() {
     caller.write(head(64)).await;
     assert_eq!(caller.reply().await.status, 200);
     for headers in [65, 120] {
-        refused(&gate, &head(headers), 431, "at most 64 headers").await;
+        assert_rejected(&gate, &head(headers), 431, "at most 64 headers").await;
     }
     let long = "y".repeat(40 << 10);
-    refused(&gate, &format!("GET /v2 HTTP/1.1\r\nHost: x\r\nX: {long}\r\n\r\n"), 431, "32 KiB").await;
-    refused(&gate, &format!("GET /{long}{long} HTTP/1.1\r\nHost: x\r\n\r\n"), 431, "32 KiB").await;
+    assert_rejected(&gate, &format!("GET /v2 HTTP/1.1\r\nHost: x\r\nX: {long}\r\n\r\n"), 431, "32 KiB").await;
+    assert_rejected(&gate, &format!("GET /{long}{long} HTTP/1.1\r\nHost: x\r\n\r\n"), 431, "32 KiB").await;
 }
 
 #[tokio::test]
 async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
-    let gate = Gate::paused(impatient(config()));
+    let gate = Gate::paused(with_short_timeouts(config()));
     let mut silent = gate.caller().await;
     let mut idle = gate.caller().await;
     assert_eq!(idle.get("/livez").await.status, 200);
@@ -154,7 +154,7 @@ async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
         caller.write("GET /v2 HTTP/1.1\r\nHost: x\r\nX-A").await;
         slow.push(caller);
     }
-    // A byte now and then does not help.
+    // Trickling bytes does not extend the timeout.
     let mut dripping = gate.caller().await.into_stream();
     dripping.write_all(b"GET /v2 HTTP/1.1\r\nHost: ").await.unwrap();
     assert_eq!(gate.caller().await.get("/v2").await.status, 200);
@@ -169,7 +169,7 @@ async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
 
 #[tokio::test]
 async fn a_connection_is_closed_when_idle_after_a_request_that_outlasted_every_timeout() {
-    let gate = Gate::paused(impatient(config()));
+    let gate = Gate::paused(with_short_timeouts(config()));
     let mut caller = gate.caller().await;
     caller.send("/v2/models/slow/infer", &[], REQUEST).await;
     eventually("the call waits", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;

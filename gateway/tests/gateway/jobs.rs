@@ -1,4 +1,4 @@
-//! Requests that are taken now and answered later.
+//! Jobs: requests that are accepted at once and run later.
 
 use std::{
     path::Path,
@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use crate::{
     caller::{Caller, Reply},
     gate::{Gate, config},
-    keys::Office,
-    socket::{Socket, Words},
+    keys::TestCa,
+    socket::{Received, Socket},
 };
 
 const ECHO: &str = "/v2/models/echo/infer";
 const LATER: (&str, &str) = ("Prefer", "respond-async");
 
-/// A gateway that takes jobs.
+/// A gateway that accepts jobs.
 pub(crate) struct Plant {
     pub(crate) gate: Gate,
     home: tempfile::TempDir,
@@ -44,7 +44,7 @@ impl Plant {
         Self { gate, home }
     }
 
-    /// With a model that takes until it is let go.
+    /// Starts a gateway with the model `slow`, which blocks until it is released.
     fn with_slow() -> Self {
         let plant = Self::open();
         plant.gate.line.further.lock().unwrap().push(testing::model("slow", ModelState::Ready));
@@ -54,14 +54,14 @@ impl Plant {
 
 fn gate(home: &Path, jobs: JobsConfig, config: GatewayConfig) -> Gate {
     let services = Services::new(Shared::new(config));
-    // The disk of the machine that tests is not the subject.
+    // The test must not depend on this machine's free disk space.
     let jobs = JobsConfig { disk_free_percent: 0, ..jobs };
     services.set_jobs(open(&home.join("jobs"), jobs));
     Gate::serving(services)
 }
 
-/// Has a gateway take jobs that nobody runs.
-pub(crate) fn take_without_running(gate: &Gate) -> tempfile::TempDir {
+/// Makes a gateway accept jobs without running them.
+pub(crate) fn accept_without_running(gate: &Gate) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     let config = JobsConfig { disk_free_percent: 0, ..JobsConfig::default() };
     gate.services.set_jobs(open(home.path(), config));
@@ -85,7 +85,7 @@ pub(crate) fn location(reply: &Reply) -> String {
         .to_owned()
 }
 
-/// The document of a job, once it is in this state.
+/// Waits until a job has `status`, and returns its document.
 async fn until(caller: &mut Caller, path: &str, status: &str) -> Value {
     let mut job = caller.get(path).await.json();
     let long_polls = async {
@@ -103,10 +103,10 @@ async fn a_request_is_taken_at_once_and_its_answer_is_the_same_later() {
     let plant = Plant::open();
     let mut caller = plant.gate.caller().await;
     let at_once = caller.post(ECHO, request(1.5)).await;
-    let taken = caller.post_with(ECHO, &[LATER], request(1.5)).await;
-    assert_eq!((taken.status, taken.header("preference-applied")), (202, Some("respond-async")));
-    let path = location(&taken);
-    assert_eq!(taken.json()["durability"], "machine");
+    let accepted = caller.post_with(ECHO, &[LATER], request(1.5)).await;
+    assert_eq!((accepted.status, accepted.header("preference-applied")), (202, Some("respond-async")));
+    let path = location(&accepted);
+    assert_eq!(accepted.json()["durability"], "machine");
 
     let job = until(&mut caller, &path, "succeeded").await;
     assert_eq!((&job["model"], &job["output"]), (&json!("echo"), &at_once.json()));
@@ -133,8 +133,8 @@ async fn binary_tensors_are_the_same_later() {
     let head = [("Inference-Header-Content-Length", length.as_str())];
     let at_once = caller.post_with(ECHO, &head, &body).await;
     assert_eq!(at_once.status, 200, "{}", at_once.text());
-    let taken = caller.post_with(ECHO, &[head[0], LATER], &body).await;
-    let path = location(&taken);
+    let accepted = caller.post_with(ECHO, &[head[0], LATER], &body).await;
+    let path = location(&accepted);
     assert_eq!(until(&mut caller, &path, "succeeded").await["output"], Value::Null);
     let output = caller.get(&format!("{path}/output")).await;
     assert_eq!(output.body, at_once.body);
@@ -150,7 +150,7 @@ async fn who_waits_a_little_has_the_ordinary_answer() {
     let waited = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=60")], request(2.0)).await;
     assert_eq!((waited.status, &waited.body), (200, &at_once.body));
     assert_eq!(until(&mut caller, &location(&waited), "succeeded").await["attempts"], 1);
-    // An error comes as it would have come at once, too.
+    // Errors also match the synchronous response.
     let wrong = caller.post_with(ECHO, &[("Prefer", "respond-async, wait=60")], "{}").await;
     assert_eq!(wrong.status, 400, "{}", wrong.text());
     let failed = until(&mut caller, &location(&wrong), "failed").await;
@@ -162,7 +162,7 @@ async fn the_same_key_is_the_same_job() {
     let plant = Plant::open();
     let mut caller = plant.gate.caller().await;
     let named = [LATER, ("Idempotency-Key", "\"part-4711\"")];
-    // While the first request still comes, nobody can say what it is. Its body is waited for once its name is known.
+    // A duplicate cannot be compared while the first body is pending. `100 Continue` shows that its key is registered.
     let mut first = plant.gate.caller().await;
     let body = request(1.0);
     let length = body.len();
@@ -175,11 +175,11 @@ async fn the_same_key_is_the_same_job() {
     assert_eq!(early.json()["code"], "REQUEST_IN_PROGRESS");
     early.error(409);
     first.write(body).await;
-    let taken = first.reply().await;
-    assert_eq!(taken.status, 202, "{}", taken.text());
+    let accepted = first.reply().await;
+    assert_eq!(accepted.status, 202, "{}", accepted.text());
 
     let again = caller.post_with(ECHO, &named, request(1.0)).await;
-    assert_eq!(location(&again), location(&taken));
+    assert_eq!(location(&again), location(&accepted));
     let other = caller.post_with(ECHO, &named, request(2.0)).await;
     assert_eq!(other.json()["code"], "IDEMPOTENCY_KEY_REUSED");
     assert!(other.error(422).contains("Idempotency-Key"));
@@ -195,8 +195,8 @@ async fn what_could_never_run_is_refused_before_it_is_taken() {
         ("/v1/embeddings", json!({"model": "paint", "input": "a"}).to_string(), 404),
         ("/v1/embeddings", "no JSON".to_owned(), 400),
     ] {
-        let refused = caller.post_with(path, &[LATER], body).await;
-        assert_eq!(refused.status, status, "{path}: {}", refused.text());
+        let rejected = caller.post_with(path, &[LATER], body).await;
+        assert_eq!(rejected.status, status, "{path}: {}", rejected.text());
     }
     assert_eq!(caller.post_with(ECHO, &[LATER, ("Cancel-After", "soon")], request(1.0)).await.status, 400);
     assert_eq!(caller.get("/v1/predictions").await.json()["results"], json!([]));
@@ -208,13 +208,13 @@ async fn every_job_can_have_a_time_a_priority_and_somebody_who_is_told() {
     let mut caller = plant.gate.caller().await;
     let later = [LATER, ("Not-Before", "2099-12-24T06:00:00Z"), ("X-Priority", "3"), ("Cancel-After", "6m")];
     let job = caller.post_with(ECHO, &later, request(1.0)).await.json();
-    let said = [&job["status"], &job["scheduled_at"], &job["priority"]];
-    assert_eq!(said, [&json!("starting"), &json!("2099-12-24T06:00:00.000Z"), &json!(3)], "{job}");
+    let fields = [&job["status"], &job["scheduled_at"], &job["priority"]];
+    assert_eq!(fields, [&json!("starting"), &json!("2099-12-24T06:00:00.000Z"), &json!(3)], "{job}");
     assert!(job["cancel_at"].is_string(), "{job}");
-    // What the body says goes first.
+    // The body overrides the headers.
     let input = json!({"model": "echo", "input": {"x": [[1.0, 2.0]]}, "priority": 1}).to_string();
     let job = caller.post_with("/v1/predictions", &later[1..], input).await.json();
-    assert_eq!([&job["scheduled_at"], &job["priority"]], [said[1], &json!(1)], "{job}");
+    assert_eq!([&job["scheduled_at"], &job["priority"]], [fields[1], &json!(1)], "{job}");
     for wrong in [
         ("Not-Before", "soon"),
         ("X-Priority", "0"),
@@ -230,8 +230,8 @@ async fn a_body_over_the_limit_is_no_job() {
     let plant =
         Plant::with_gateway(JobsConfig::default(), GatewayConfig { body_bytes_max: 1000, ..config() });
     let long = "x".repeat(1001);
-    let refused = plant.gate.caller().await.post_with(ECHO, &[LATER], long).await;
-    assert_eq!(refused.status, 413, "{}", refused.text());
+    let rejected = plant.gate.caller().await.post_with(ECHO, &[LATER], long).await;
+    assert_eq!(rejected.status, 413, "{}", rejected.text());
     let list = plant.gate.caller().await.get("/v1/predictions").await.json();
     assert_eq!(list["results"], json!([]));
 }
@@ -260,13 +260,13 @@ async fn a_full_store_says_so_and_live_requests_are_served() {
 #[tokio::test]
 async fn a_key_sees_its_own_jobs_and_a_revoked_one_has_none_waiting() {
     let plant = Plant::with_slow();
-    let office = Office::new();
-    let [press, weld] = ["press", "weld"].map(|name| office.key(&Office::order(name)));
-    office.tell(&plant.gate);
+    let ca = TestCa::new();
+    let [press, weld] = ["press", "weld"].map(|name| ca.key(&TestCa::order(name)));
+    ca.publish_keys(&plant.gate);
     let mut caller = plant.gate.caller().await;
     let slow = "/v2/models/slow/infer";
-    let taken = caller.post_with(slow, &[LATER, ("X-Api-Key", &press)], request(1.0)).await;
-    let path = location(&taken);
+    let accepted = caller.post_with(slow, &[LATER, ("X-Api-Key", &press)], request(1.0)).await;
+    let path = location(&accepted);
     let get = |key: &str| format!("GET {path} HTTP/1.1\r\nHost: line\r\nX-Api-Key: {key}\r\n\r\n");
     caller.write(get(&weld)).await;
     let others = caller.reply().await;
@@ -276,8 +276,8 @@ async fn a_key_sees_its_own_jobs_and_a_revoked_one_has_none_waiting() {
     assert_eq!(caller.reply().await.status, 200);
 
     eventually("it runs", async || plant.gate.line.waiting.load(Ordering::SeqCst) == 1).await;
-    office.revoke(&press);
-    office.tell(&plant.gate);
+    ca.revoke(&press);
+    ca.publish_keys(&plant.gate);
     eventually("it is stopped", async || plant.gate.line.dropped.load(Ordering::SeqCst) == 1).await;
 }
 
@@ -349,7 +349,7 @@ async fn what_was_taken_is_there_after_a_restart_and_runs() {
     let mut caller = after.caller().await;
     let job = caller.get(&path).await.json();
     assert_eq!((&job["status"], &job["attempts"]), (&json!("succeeded"), &json!(1)), "what ran was finished");
-    // Before it is known whose keys are good, nothing runs.
+    // No job runs until the API keys are known.
     let waits = location(&caller.post_with(ECHO, &[LATER], request(1.0)).await);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(caller.get(&waits).await.json()["status"], "starting");
@@ -369,7 +369,7 @@ async fn changes_come_as_events_that_can_be_resumed() {
     plant.gate.line.go.add_permits(1);
     until(&mut caller, &path, "succeeded").await;
 
-    // One that has seen that it runs is told of its end alone.
+    // A client that resumes after `running` gets only the final event.
     let last = "Last-Event-ID: 1.running\r\n";
     caller.write(format!("GET {path}/events HTTP/1.1\r\nHost: line\r\n{last}\r\n")).await;
     let text = caller.reply().await.text();
@@ -377,7 +377,7 @@ async fn changes_come_as_events_that_can_be_resumed() {
     assert_eq!(text.matches("event:").count(), 1, "{text}");
 }
 
-/// The id of a file with these requests.
+/// Uploads a batch input file, and returns its id.
 pub(crate) async fn file(caller: &mut Caller, lines: &str) -> String {
     let part = |name: &str, content: &str| {
         format!(
@@ -400,10 +400,10 @@ async fn many_requests_in_one_file_are_a_batch() {
     let lines = [line("good", ECHO, good), line("bad", ECHO, json!({}))].map(|line| line.to_string());
     let input = file(&mut caller, &lines.join("\n")).await;
     let batch = json!({"input_file_id": input, "endpoint": ECHO, "completion_window": "24h"}).to_string();
-    let taken = caller.post("/v1/batches", batch).await.json();
-    assert_eq!(taken["request_counts"]["total"], 2, "{taken}");
-    let path = format!("/v1/batches/{}", taken["id"].as_str().unwrap());
-    let mut batch = taken;
+    let accepted = caller.post("/v1/batches", batch).await.json();
+    assert_eq!(accepted["request_counts"]["total"], 2, "{accepted}");
+    let path = format!("/v1/batches/{}", accepted["id"].as_str().unwrap());
+    let mut batch = accepted;
     eventually("it has ended", async || {
         batch = caller.get(&path).await.json();
         batch["status"] == "completed"
@@ -421,8 +421,8 @@ async fn many_requests_in_one_file_are_a_batch() {
 
     let twice = file(&mut caller, &format!("{0}\n{0}", lines[0])).await;
     let batch = json!({"input_file_id": twice, "endpoint": ECHO}).to_string();
-    let refused = caller.post("/v1/batches", batch).await;
-    assert!(refused.status == 400 && refused.text().contains("line 2"), "{}", refused.text());
+    let rejected = caller.post("/v1/batches", batch).await;
+    assert!(rejected.status == 400 && rejected.text().contains("line 2"), "{}", rejected.text());
 }
 
 #[tokio::test]
@@ -432,7 +432,7 @@ async fn files_are_listed_part_by_part_and_can_be_deleted() {
     let mut ids = Vec::new();
     for content in ["a", "b", "c"] {
         ids.push(file(&mut caller, content).await);
-        // Of one moment, the last part of the id decides.
+        // Within one millisecond, the order would depend on the id's suffix.
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     let listed = |list: &Value| -> Vec<String> {
@@ -485,13 +485,13 @@ async fn a_batch_without_room_leaves_no_job_behind() {
     let plant = Plant::with(JobsConfig { count_max: 1, ..JobsConfig::default() });
     plant.gate.line.further.lock().unwrap().push(testing::model("slow", ModelState::Ready));
     let mut caller = plant.gate.caller().await;
-    // It runs until it is let go, and so is there to be cancelled.
+    // The first job blocks, so it is still there to be cancelled.
     let body: Value = serde_json::from_str(&request(1.0)).unwrap();
     let line = |id: &str| json!({"custom_id": id, "url": "/v2/models/slow/infer", "body": body}).to_string();
     let input = file(&mut caller, &[line("a"), line("b")].join("\n")).await;
     let batch = json!({"input_file_id": input, "endpoint": "/v2/models/slow/infer"}).to_string();
-    let refused = caller.post("/v1/batches", batch).await;
-    assert_eq!(refused.status, 503, "{}", refused.text());
+    let rejected = caller.post("/v1/batches", batch).await;
+    assert_eq!(rejected.status, 503, "{}", rejected.text());
     let left = caller.get("/v1/predictions").await.json();
     assert_eq!(
         (left["results"].as_array().unwrap().len(), &left["results"][0]["status"]),
@@ -507,35 +507,35 @@ async fn one_stream_tells_the_changes_of_all_jobs_and_goes_on_after_a_break() {
     let subscribed = socket.call("jobs.subscribe", &json!({})).await;
     assert!(subscribed["result"]["subscription"].is_string(), "{subscribed}");
     let change = async |socket: &mut Socket| {
-        let Words::Text(news) = socket.hear().await else { panic!("no news") };
-        assert_eq!(news["method"], "$/subscription", "{news}");
-        news["params"].clone()
+        let Received::Text(update) = socket.receive().await else { panic!("no news") };
+        assert_eq!(update["method"], "$/subscription", "{update}");
+        update["params"].clone()
     };
-    // It begins once the gateway has said from where on it tells.
+    // Updates start only once the subscription has its initial cursor.
     eventually("a change is heard", async || {
         caller.post_with(ECHO, &[LATER], request(1.0)).await;
         tokio::time::timeout(Duration::from_millis(200), change(&mut socket)).await.is_ok()
     })
     .await;
     let path = location(&caller.post_with("/v2/models/slow/infer", &[LATER], request(1.0)).await);
-    let heard = async |socket: &mut Socket, status: &str| loop {
-        let news = change(socket).await;
-        if news["result"]["urls"]["get"] == path.as_str() && news["result"]["status"] == status {
-            return news["cursor"].as_str().unwrap().to_owned();
+    let wait_for_status = async |socket: &mut Socket, status: &str| loop {
+        let update = change(socket).await;
+        if update["result"]["urls"]["get"] == path.as_str() && update["result"]["status"] == status {
+            return update["cursor"].as_str().unwrap().to_owned();
         }
     };
-    let cursor = heard(&mut socket, "processing").await;
+    let cursor = wait_for_status(&mut socket, "processing").await;
     drop(socket);
     plant.gate.line.go.add_permits(1);
     until(&mut caller, &path, "succeeded").await;
 
     let mut socket = Socket::open(&plant.gate).await;
     socket.call("jobs.subscribe", &json!({"cursor": cursor})).await;
-    heard(&mut socket, "succeeded").await;
+    wait_for_status(&mut socket, "succeeded").await;
     let wrong = Socket::open(&plant.gate).await.call("jobs.subscribe", &json!({"cursor": "yesterday"})).await;
     assert_eq!(wrong["error"]["data"]["name"], "INVALID_PARAMS", "{wrong}");
 
-    // The same as events.
+    // The cursor also resumes server-sent events.
     let resumed =
         format!("GET /v1/predictions/events HTTP/1.1\r\nHost: line\r\nLast-Event-ID: {cursor}\r\n\r\n");
     let mut follower = plant.gate.caller().await;
@@ -553,12 +553,12 @@ async fn the_same_can_be_asked_by_json_rpc() {
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params});
         caller.post("/rpc", call.to_string()).await.json()
     };
-    let taken = call("jobs.submit", json!({"url": "/v2/models/slow/infer", "body": serde_json::from_str::<Value>(&request(1.0)).unwrap()})).await;
-    let taken = &taken["result"];
-    assert_eq!(taken["status"], "starting", "{taken}");
-    let id = taken["id"].clone();
+    let accepted = call("jobs.submit", json!({"url": "/v2/models/slow/infer", "body": serde_json::from_str::<Value>(&request(1.0)).unwrap()})).await;
+    let accepted = &accepted["result"];
+    assert_eq!(accepted["status"], "starting", "{accepted}");
+    let id = accepted["id"].clone();
     eventually("it runs", async || plant.gate.line.waiting.load(Ordering::SeqCst) == 1).await;
-    let runs = call("jobs.watch", json!({"id": id, "revision": taken["revision"]})).await;
+    let runs = call("jobs.watch", json!({"id": id, "revision": accepted["revision"]})).await;
     assert_eq!(runs["result"]["status"], "processing", "{runs}");
     assert_eq!(call("jobs.list", json!({"status": "processing"})).await["result"]["results"][0]["id"], id);
     assert_eq!(call("jobs.cancel", json!({"id": id})).await["result"]["status"], "canceled");
@@ -601,8 +601,8 @@ async fn a_job_that_names_only_its_model_runs_the_models_task() {
             caller.post_with("/v1/predictions", &[("Prefer", "wait=60")], job.to_string()).await.json();
         assert_eq!(done["output"].pointer(pointer), Some(&expected), "{job}: {done}");
     }
-    let taken = caller.post_with("/rerank?model=ranker", &[LATER], ranking.to_string()).await;
-    assert_eq!(until(&mut caller, &location(&taken), "succeeded").await["model"], "ranker");
+    let accepted = caller.post_with("/rerank?model=ranker", &[LATER], ranking.to_string()).await;
+    assert_eq!(until(&mut caller, &location(&accepted), "succeeded").await["model"], "ranker");
 
     let image =
         json!({"model": "surface", "input": {"image": "data:image/jpeg;base64,/9j/4A==", "heatmap": true}});
@@ -619,11 +619,11 @@ async fn a_job_makes_its_model_load_on_demand_and_then_runs_its_task() {
     line.further.lock().unwrap().push(idle);
     let mut caller = plant.gate.caller().await;
     let job = json!({"model": "notes", "input": {"text": "a"}});
-    let taken = caller.post("/v1/predictions", job.to_string()).await.json();
+    let accepted = caller.post("/v1/predictions", job.to_string()).await.json();
     eventually("the model is asked to load", async || !line.calls.lock().unwrap().is_empty()).await;
     assert!(line.last_call().0.params.inputs.is_empty());
 
     *line.further.lock().unwrap() = vec![crate::tasks::with_section("notes", "classify")];
-    let path = format!("/v1/predictions/{}", taken["id"].as_str().unwrap());
+    let path = format!("/v1/predictions/{}", accepted["id"].as_str().unwrap());
     assert_eq!(until(&mut caller, &path, "succeeded").await["output"]["labels"][0]["label"], "leak");
 }

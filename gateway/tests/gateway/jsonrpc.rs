@@ -1,4 +1,4 @@
-//! JSON-RPC 2.0: the examples of its specification, with the methods that there are.
+//! JSON-RPC 2.0 over HTTP: the specification's examples, adapted to the gateway's methods.
 
 use lineside_gateway::{Change, GatewayConfig, ModelControl};
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use crate::{
     line::PRESS,
 };
 
-/// What comes back for a body, with errors cut down to their numbers; null when nothing does.
-async fn ask(caller: &mut Caller, body: &str) -> Value {
+/// Returns the response to `body` with errors reduced to their codes, or null if there is none.
+async fn rpc(caller: &mut Caller, body: &str) -> Value {
     let reply = caller.post("/rpc", body).await;
     if reply.status == 204 {
         assert!(reply.body.is_empty());
@@ -70,7 +70,7 @@ async fn the_examples_of_the_specification_are_answered_as_it_says() {
         (r#"[{"jsonrpc": "2.0", "method": "health"}, {"jsonrpc": "2.0", "method": "foobar"}]"#, Value::Null),
     ];
     for (body, expected) in examples {
-        assert_eq!(ask(&mut caller, body).await, expected, "{body}");
+        assert_eq!(rpc(&mut caller, body).await, expected, "{body}");
     }
 }
 
@@ -98,13 +98,13 @@ async fn a_model_runs_by_json_rpc_and_the_head_names_its_node() {
     assert!(unknown["message"].as_str().unwrap().starts_with("Request for unknown model"));
 
     let busy = caller.post("/rpc", infer("busy", 3).to_string()).await.json();
-    // Spread by up to a half, so that those who were sent away together do not come back together.
+    // Up to 50 % jitter keeps clients that were rejected together from retrying together.
     let wait = busy["error"]["data"]["retry_after_ms"].as_u64().unwrap();
     assert!((1_200..=1_800).contains(&wait), "{wait}");
     let mut binary = infer("add", 4);
     binary["params"]["parameters"] = json!({"binary_data_output": true});
     assert_eq!(caller.post("/rpc", binary.to_string()).await.json()["error"]["code"], -32602);
-    // A notification runs too, and brings nothing back.
+    // A notification runs too, but has no response.
     let mut notification = infer("add", 5);
     notification.as_object_mut().unwrap().remove("id");
     let before = gate.line.calls.lock().unwrap().len();
@@ -116,20 +116,20 @@ async fn a_model_runs_by_json_rpc_and_the_head_names_its_node() {
 async fn models_members_and_status_can_be_asked_for() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
-    let mut ask = async |method: &str, params: &str| {
+    let mut rpc = async |method: &str, params: &str| {
         let body = format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{params},"id":1}}"#);
         caller.post("/rpc", body).await.json()
     };
-    assert_eq!(ask("models.list", "{}").await["result"]["models"].as_array().unwrap().len(), 4);
-    let newest = ask("models.get", r#"{"model":"add"}"#).await;
+    assert_eq!(rpc("models.list", "{}").await["result"]["models"].as_array().unwrap().len(), 4);
+    let newest = rpc("models.get", r#"{"model":"add"}"#).await;
     assert_eq!((&newest["result"]["version"], &newest["result"]["state"]), (&json!("2"), &json!("READY")));
-    assert_eq!(ask("models.get", r#"{"model":"add","version":"1"}"#).await["result"]["version"], "1");
-    assert_eq!(ask("models.get", r#"{"model":"paint"}"#).await["error"]["code"], -32002);
-    assert_eq!(ask("models.get", r#"{"model":"../etc"}"#).await["error"]["code"], -32602);
-    assert_eq!(ask("cluster.members", "{}").await["result"]["members"][1]["state"], "down");
-    assert_eq!(ask("cluster.status", "{}").await["result"]["models_ready"], 3);
+    assert_eq!(rpc("models.get", r#"{"model":"add","version":"1"}"#).await["result"]["version"], "1");
+    assert_eq!(rpc("models.get", r#"{"model":"paint"}"#).await["error"]["code"], -32002);
+    assert_eq!(rpc("models.get", r#"{"model":"../etc"}"#).await["error"]["code"], -32602);
+    assert_eq!(rpc("cluster.members", "{}").await["result"]["members"][1]["state"], "down");
+    assert_eq!(rpc("cluster.status", "{}").await["result"]["models_ready"], 3);
     gate.line.is_ready.store(false, std::sync::atomic::Ordering::SeqCst);
-    assert_eq!(ask("health", "{}").await["result"]["reason"], "no node is alive");
+    assert_eq!(rpc("health", "{}").await["result"]["reason"], "no node is alive");
 }
 
 fn call(method: &str, params: Value, id: i32) -> Value {
@@ -142,17 +142,17 @@ fn call(method: &str, params: Value, id: i32) -> Value {
 async fn models_are_loaded_and_unloaded_with_what_each_node_says() {
     let gate = Gate::with(GatewayConfig { model_control: ModelControl::Open, ..config() });
     let mut caller = gate.caller().await;
-    let mut ask = async |method: &str, params: Value| {
+    let mut rpc = async |method: &str, params: Value| {
         caller.post("/rpc", call(method, params, 1).to_string()).await.json()
     };
-    let loaded = ask("models.load", json!({"model": "add"})).await["result"].clone();
+    let loaded = rpc("models.load", json!({"model": "add"})).await["result"].clone();
     assert_eq!((&loaded["models"][1]["version"], &loaded["nodes"][0]["done"]), (&json!("2"), &json!(true)));
     assert_eq!(
         loaded["nodes"][1],
         json!({"node": "b2".repeat(16), "name": "weld", "done": false, "absent": true})
     );
     let params = json!({"model": "torn", "version": "1", "nodes": [PRESS]});
-    let unloaded = ask("models.unload", params).await["result"].clone();
+    let unloaded = rpc("models.unload", params).await["result"].clone();
     assert_eq!(unloaded["nodes"][0]["reason"], "the file is damaged");
     let changes: Vec<_> = gate
         .line
@@ -166,15 +166,15 @@ async fn models_are_loaded_and_unloaded_with_what_each_node_says() {
     assert_eq!((changes[1].1.version.map(|it| it.0), &changes[1].1.nodes[..]), (Some(1), &[PRESS][..]));
 
     let statistics =
-        ask("models.statistics", json!({"model": "add", "version": "2"})).await["result"].clone();
+        rpc("models.statistics", json!({"model": "add", "version": "2"})).await["result"].clone();
     assert_eq!(statistics["models"].as_array().unwrap().len(), 1);
     assert_eq!(
         (&statistics["models"][0]["name"], &statistics["models"][0]["queue"]["count"]),
         (&json!("add"), &json!(8))
     );
-    assert_eq!(ask("models.statistics", json!({})).await["result"]["models"].as_array().unwrap().len(), 3);
+    assert_eq!(rpc("models.statistics", json!({})).await["result"]["models"].as_array().unwrap().len(), 3);
     for wrong in [json!({}), json!([]), json!({"model": 7}), json!({"model": "add", "nodes": ["press"]})] {
-        assert_eq!(ask("models.load", wrong).await["error"]["code"], -32602);
+        assert_eq!(rpc("models.load", wrong).await["error"]["code"], -32602);
     }
 }
 
@@ -197,11 +197,11 @@ async fn each_entry_of_a_batch_needs_its_own_permission() {
         {"jsonrpc": "2.0", "method": "models.unload", "params": {"model": "add"}},
     ]);
     let answers = gate.caller().await.post("/rpc", batch.to_string()).await.json();
-    let refused = |at: usize| {
+    let rejected = |at: usize| {
         assert_eq!(answers[at]["error"]["data"]["name"], "PERMISSION_DENIED", "{answers}");
     };
-    refused(0);
-    refused(2);
+    rejected(0);
+    rejected(2);
     assert!(answers[1]["result"].is_object());
     assert_eq!(answers.as_array().unwrap().len(), 3);
     assert!(gate.line.changes.lock().unwrap().is_empty());
@@ -217,8 +217,8 @@ async fn the_results_of_a_batch_are_no_longer_together_than_a_body_may_be() {
     let answers = answers.json();
     let given = answers.as_array().unwrap().iter().filter(|answer| answer.get("result").is_some()).count();
     assert!(given <= 8_000 / (one - 100) && 8_000 / one <= given, "{given} of {one} bytes");
-    let refused = &answers[63]["error"]["data"];
-    assert_eq!((&refused["name"], &refused["executed"]), (&json!("LIMIT_EXCEEDED"), &json!("yes")));
+    let rejected = &answers[63]["error"]["data"];
+    assert_eq!((&rejected["name"], &rejected["executed"]), (&json!("LIMIT_EXCEEDED"), &json!("yes")));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! API keys at the gateway: who is let in, to what, how often, and until when.
+//! API keys: authentication, permissions, rate limits and expiry.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ const ECHO: &str = "/v2/models/echo/infer";
 const ADD: &str = "/v2/models/add/infer";
 const REQUEST: &str = r#"{"inputs":[]}"#;
 
-/// The machine with the authority's key.
-pub(crate) struct Office {
+/// A certificate authority that issues API keys.
+pub(crate) struct TestCa {
     authority: Authority,
     _home: tempfile::TempDir,
 }
 
-impl Office {
+impl TestCa {
     pub(crate) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "plant 2", wall_clock()).unwrap();
@@ -49,41 +49,41 @@ impl Office {
         self.authority.revoke_key(id, wall_clock()).unwrap().unwrap();
     }
 
-    /// What a member does when a new trust list comes.
-    pub(crate) fn tell(&self, gate: &Gate) {
+    /// Installs the current keys in the gateway, as a member does when it receives a new trust list.
+    pub(crate) fn publish_keys(&self, gate: &Gate) {
         let trust = Trust::own(&self.authority.trust().unwrap()).unwrap();
         gate.shared.auth.set_keys(trust.keys().to_vec());
     }
 }
 
 fn is_unauthenticated(reply: &Reply) -> bool {
-    let _says_why = reply.error(401);
+    let _message = reply.error(401);
     reply.header("www-authenticate") == Some("Bearer") && reply.json()["code"] == "UNAUTHENTICATED"
 }
 
 #[tokio::test]
 async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
     let gate = Gate::open();
-    let office = Office::new();
-    let key = office.key(&ApiKeyOrder { models: vec!["ech*".to_owned()], ..Office::order("press-7") });
-    let loader = office.key(&ApiKeyOrder { methods: vec!["models.*".to_owned()], ..Office::order("loader") });
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&ApiKeyOrder { models: vec!["ech*".to_owned()], ..TestCa::order("press-7") });
+    let loader = ca.key(&ApiKeyOrder { methods: vec!["models.*".to_owned()], ..TestCa::order("loader") });
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let bearer = format!("Bearer {key}");
     for shown in [("X-Api-Key", key.as_str()), ("Authorization", &bearer)] {
         assert_eq!(caller.post_with(ECHO, &[shown], REQUEST).await.status, 200);
-        let refused = caller.post_with(ADD, &[shown], REQUEST).await.error(403);
-        assert!(refused.contains("\"press-7\"") && refused.contains("\"add\""), "{refused}");
+        let rejected = caller.post_with(ADD, &[shown], REQUEST).await.error(403);
+        assert!(rejected.contains("\"press-7\"") && rejected.contains("\"add\""), "{rejected}");
     }
     let load = "/v2/repository/models/echo/load";
-    let refused = caller.post_with(load, &[("X-Api-Key", &key)], "{}").await.error(403);
-    assert!(refused.contains("--method models.load"), "{refused}");
-    // Whoever has the right gets on to the cluster; this made-up one cannot change models.
+    let rejected = caller.post_with(load, &[("X-Api-Key", &key)], "{}").await.error(403);
+    assert!(rejected.contains("--method models.load"), "{rejected}");
+    // A key with the permission reaches the cluster.
     let allowed = caller.post_with(load, &[("X-Api-Key", &loader)], "{}").await;
     assert!(![401, 403].contains(&allowed.status), "{}", allowed.text());
-    let refused = caller.post_with(ECHO, &[("X-Api-Key", &loader)], REQUEST).await.error(403);
-    assert!(refused.contains("models.*"), "{refused}");
-    // Nobody needs a key to run models here, but to change them everybody does.
+    let rejected = caller.post_with(ECHO, &[("X-Api-Key", &loader)], REQUEST).await.error(403);
+    assert!(rejected.contains("models.*"), "{rejected}");
+    // On this gateway, inference needs no key, but changing models does.
     assert_eq!(caller.post(ADD, json!({"inputs": []}).to_string()).await.status, 400);
     assert!(caller.post(load, "{}").await.error(403).contains("lineside keys create"));
 }
@@ -91,9 +91,9 @@ async fn a_key_opens_the_gateway_to_what_it_says_and_nothing_else() {
 #[tokio::test]
 async fn a_key_of_the_table_holds_for_each_call_of_a_batch() {
     let gate = Gate::open();
-    let office = Office::new();
-    let key = office.key(&ApiKeyOrder { models: vec!["echo".to_owned()], ..Office::order("press-7") });
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&ApiKeyOrder { models: vec!["echo".to_owned()], ..TestCa::order("press-7") });
+    ca.publish_keys(&gate);
     let infer = |id: usize, model: &str| json!({"jsonrpc": "2.0", "method": "infer", "params": {"model": model, "inputs": []}, "id": id});
     let batch =
         json!([infer(1, "echo"), infer(2, "add"), {"jsonrpc": "2.0", "method": "cluster.members", "id": 3}]);
@@ -111,39 +111,39 @@ async fn a_key_of_the_table_holds_for_each_call_of_a_batch() {
 #[tokio::test]
 async fn a_key_that_is_not_valid_is_refused_in_the_same_words_whatever_is_wrong() {
     let gate = Gate::open();
-    let office = Office::new();
-    let good = office.key(&Office::order("press-7"));
+    let ca = TestCa::new();
+    let good = ca.key(&TestCa::order("press-7"));
     let long_ago = wall_clock() - Duration::from_secs(7_200);
-    let short = ApiKeyOrder { lifetime: Some(Duration::from_secs(3_600)), ..Office::order("old") };
-    let expired = office.authority.create_key(&short, long_ago).unwrap().to_string();
-    office.tell(&gate);
+    let short = ApiKeyOrder { lifetime: Some(Duration::from_secs(3_600)), ..TestCa::order("old") };
+    let expired = ca.authority.create_key(&short, long_ago).unwrap().to_string();
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let unknown = format!("{}{}", &good[..4], "0".repeat(16)) + &good[20..];
     let wrong_secret = format!("{}{}", &good[..21], "A".repeat(43));
-    let mut words = Vec::new();
+    let mut messages = Vec::new();
     for wrong in [expired.as_str(), &unknown, &wrong_secret, &good[..60], "lsk_"] {
         let reply = caller.post_with(ECHO, &[("X-Api-Key", wrong)], REQUEST).await;
         assert!(is_unauthenticated(&reply), "{wrong}");
-        words.push(reply.error(401));
+        messages.push(reply.error(401));
     }
-    words.dedup();
-    assert_eq!(words.len(), 1, "{words:?}");
+    messages.dedup();
+    assert_eq!(messages.len(), 1, "{messages:?}");
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &good)], REQUEST).await.status, 200);
-    // What is no key of a cluster is a name, as clients that have to send something send it.
+    // A value in another format is only a client name, since some clients must send a placeholder.
     assert_eq!(caller.post_with(ECHO, &[("Authorization", "Bearer sk-unused")], REQUEST).await.status, 200);
 }
 
 #[tokio::test]
 async fn a_revoked_key_opens_nothing_on_connections_that_are_open_too() {
     let gate = Gate::open();
-    let office = Office::new();
-    let key = office.key(&Office::order("press-7"));
-    let other = office.key(&Office::order("weld"));
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&TestCa::order("press-7"));
+    let other = ca.key(&TestCa::order("weld"));
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await.status, 200);
-    office.revoke(&key);
-    office.tell(&gate);
+    ca.revoke(&key);
+    ca.publish_keys(&gate);
     assert!(is_unauthenticated(&caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await));
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &other)], REQUEST).await.status, 200);
 }
@@ -151,9 +151,9 @@ async fn a_revoked_key_opens_nothing_on_connections_that_are_open_too() {
 #[tokio::test]
 async fn a_gateway_that_requires_keys_says_how_to_get_one_and_tells_its_health_to_everybody() {
     let gate = Gate::with(GatewayConfig { keys: KeysMode::Required, ..config() });
-    let office = Office::new();
-    let key = office.key(&Office::order("press-7"));
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&TestCa::order("press-7"));
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     for shown in [&[][..], &[("X-Api-Key", "press-7")], &[("Authorization", "Bearer sk-unused")]] {
         let reply = caller.post_with(ECHO, shown, REQUEST).await;
@@ -176,9 +176,9 @@ async fn a_gateway_that_requires_keys_says_how_to_get_one_and_tells_its_health_t
 #[tokio::test]
 async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
     let gate = Gate::paused(config());
-    let office = Office::new();
-    let key = office.key(&Office::order("press-7"));
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&TestCa::order("press-7"));
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let mut statuses = Vec::new();
     for guess in 0..30 {
@@ -191,8 +191,8 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
         }
         statuses.push(reply.status);
     }
-    let heard = statuses.iter().filter(|status| **status == 401).count();
-    assert_eq!(heard, 10);
+    let unauthorised = statuses.iter().filter(|status| **status == 401).count();
+    assert_eq!(unauthorised, 10);
     assert!(statuses.iter().all(|status| [401, 429].contains(status)));
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await.status, 200);
 }
@@ -201,11 +201,11 @@ async fn guessing_is_held_back_and_whoever_has_a_key_is_not() {
 #[tokio::test]
 async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
     let gate = Gate::paused(config());
-    let office = Office::new();
-    let limited = ApiKeyOrder { rate: Some(1), burst: Some(20), ..Office::order("greedy") };
-    let greedy = office.key(&limited);
-    let modest = office.key(&Office::order("modest"));
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let limited = ApiKeyOrder { rate: Some(1), burst: Some(20), ..TestCa::order("greedy") };
+    let greedy = ca.key(&limited);
+    let modest = ca.key(&TestCa::order("modest"));
+    ca.publish_keys(&gate);
     let mut first = gate.caller().await;
     let mut second = gate.caller().await;
     let too_much = async {
@@ -240,9 +240,9 @@ async fn a_key_at_ten_times_its_limit_waits_and_another_key_loses_nothing() {
 async fn keys_of_the_cluster_share_no_quota_of_their_address() {
     let limits = GatewayConfig { rate_per_second: 1, burst: 2, ..config() };
     let gate = Gate::paused(limits);
-    let office = Office::new();
-    let keys: Vec<_> = (0..30).map(|n| office.key(&Office::order(&format!("press-{n}")))).collect();
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let keys: Vec<_> = (0..30).map(|n| ca.key(&TestCa::order(&format!("press-{n}")))).collect();
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     for key in &keys {
         for _ in 0..2 {
@@ -257,9 +257,9 @@ async fn who_may_change_models_is_decided_by_the_setting() {
     let load = "/v2/repository/models/echo/load";
     for (control, let_in) in [(ModelControl::Open, true), (ModelControl::Off, false)] {
         let gate = Gate::with(GatewayConfig { model_control: control, ..config() });
-        let office = Office::new();
-        let key = office.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..Office::order("operator") });
-        office.tell(&gate);
+        let ca = TestCa::new();
+        let key = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..TestCa::order("operator") });
+        ca.publish_keys(&gate);
         let mut caller = gate.caller().await;
         for shown in [&[][..], &[("X-Api-Key", key.as_str())]] {
             let reply = caller.post_with(load, shown, "{}").await;

@@ -1,4 +1,4 @@
-//! The made-up language model.
+//! The fake language model.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use lineside_wire::{
 
 use crate::line::{PRESS, WELD};
 
-/// A language model that counts: `1 2 3`, as many numbers as there may be tokens.
+/// A language model that counts up to the token limit: `1 2 3`.
 pub(crate) fn talk() -> ModelInfo {
     let text = Some(TextModel {
         context: 100,
@@ -27,7 +27,7 @@ pub(crate) fn talk() -> ModelInfo {
     ModelInfo { engine: Some(Box::new(engine)), ..testing::model("talk", ModelState::Ready) }
 }
 
-/// What it writes. A prompt with `lost` loses its node behind the second token, and one with `busy` finds none.
+/// Generates the model's output. A prompt with `lost` loses its node after two tokens, and one with `busy` is rejected.
 pub(crate) fn written(call: &TextCall) -> Result<TextStream, CallError> {
     let prompt = String::from_utf8(call.prompt.to_vec()).unwrap();
     let model = call.params.model.clone();
@@ -35,7 +35,7 @@ pub(crate) fn written(call: &TextCall) -> Result<TextStream, CallError> {
         return Err(CallError::AllBusy { model, nodes: 2, retry_after: Duration::from_millis(1_200) });
     }
     let count = call.params.max_tokens.unwrap_or(3);
-    // Another node goes on where the last one knows the conversation.
+    // A conversation continues on the node that already has it.
     let node = call.known_at.map_or(PRESS, |(node, _)| node);
     let mut items: Vec<_> = (1..=count)
         .map(|number| {

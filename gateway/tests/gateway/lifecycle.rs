@@ -1,4 +1,4 @@
-//! Opening, hanging up, leaving.
+//! Startup, client disconnects and shutdown.
 
 use std::{num::NonZeroU32, sync::atomic::Ordering, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    gate::{Gate, config, impatient},
+    gate::{Gate, config, with_short_timeouts},
     line::Line,
 };
 
@@ -47,7 +47,7 @@ async fn a_gateway_that_does_not_know_everybody_yet_takes_no_model_for_missing()
     let mut caller = gate.caller().await;
     let reply = caller.post("/v2/models/paint/infer", REQUEST).await;
     assert_eq!((reply.status, reply.header("retry-after")), (503, Some("1")), "{}", reply.text());
-    // Who asks what there is gets what is known now.
+    // Metadata requests report the current state.
     for path in ["/v2/models/paint", "/v2/models/paint/ready", "/v1/models/paint"] {
         assert_eq!(caller.get(path).await.status, 404, "{path}");
     }
@@ -62,7 +62,7 @@ async fn a_gateway_that_does_not_know_everybody_yet_takes_no_model_for_missing()
             "{method}"
         );
     }
-    // What is known serves, and what cannot be is said at once.
+    // Known models are served, and an unknown one is a 404 once the member list is complete.
     assert_eq!(caller.post("/v2/models/echo/infer", REQUEST).await.status, 200);
     gate.line.is_complete.store(true, Ordering::SeqCst);
     caller.get("/v2/models/paint").await.error(404);
@@ -77,7 +77,7 @@ async fn a_gateway_that_leaves_says_so_first_and_finishes_what_runs() {
     assert_eq!(gate.caller().await.get("/readyz").await.status, 200);
 
     gate.shutdown.cancel();
-    // New connections are still taken, and learn to go elsewhere.
+    // New connections are still accepted, but readiness checks fail.
     eventually("it is not ready", async || gate.caller().await.get("/readyz").await.status == 503).await;
     for path in ["/readyz", "/v2/health/ready", "/health"] {
         let reply = gate.caller().await.get(path).await;
@@ -143,13 +143,13 @@ async fn a_request_that_never_ends_does_not_hold_up_the_end() {
 
 #[tokio::test]
 async fn a_connection_that_left_http_behind_may_be_silent_keeps_its_place_and_ends_with_the_gateway() {
-    let gate = Gate::paused(impatient(config()));
+    let gate = Gate::paused(with_short_timeouts(config()));
     let mut socket = gate.caller().await;
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     socket.write(format!("GET /rpc/ws HTTP/1.1\r\nHost: x\r\n{upgrade}\r\n")).await;
     assert_eq!(socket.head().await.status, 101);
-    // Two that are idle, one after the other, are closed in the meantime.
+    // The WebSocket outlives two consecutive keep-alive timeouts.
     for _ in 0..2 {
         let mut idle = gate.caller().await;
         assert_eq!(idle.get("/livez").await.status, 200);
@@ -206,8 +206,8 @@ async fn two_shards_share_one_port_and_one_set_of_counters() {
     assert!(gate.closed().await.is_ok());
 }
 
-/// The cluster of a gateway that never starts.
-fn unmade(_: usize) -> Result<std::sync::Arc<Line>, String> {
+/// The cluster factory of a gateway that must not start.
+fn no_cluster(_: usize) -> Result<std::sync::Arc<Line>, String> {
     Err("no shard was to start".to_owned())
 }
 
@@ -217,16 +217,16 @@ async fn a_port_that_is_taken_is_named_before_anything_starts() {
     for shards in [1, 2] {
         let shards = NonZeroU32::new(shards);
         let second = GatewayConfig { http: gate.address, shards, ..config() };
-        let error = GatewayServer::bind(second, unmade).err().unwrap();
+        let error = GatewayServer::bind(second, no_cluster).err().unwrap();
         let is_it = matches!(error, GatewayError::PortTaken { address, .. } if address == gate.address);
         assert!(is_it, "{error}");
         assert!(error.to_string().contains("another gateway") && error.to_string().contains("(http)"));
         let second = GatewayConfig { grpc: Some(gate.address), shards, ..config() };
-        let error = GatewayServer::bind(second, unmade).err().unwrap();
+        let error = GatewayServer::bind(second, no_cluster).err().unwrap();
         assert!(matches!(error, GatewayError::PortTaken { setting: "grpc", .. }), "{error}");
     }
     let foreign = GatewayConfig { http: "192.0.2.1:8080".parse().unwrap(), ..config() };
-    let error = GatewayServer::bind(foreign, unmade).err().unwrap();
+    let error = GatewayServer::bind(foreign, no_cluster).err().unwrap();
     assert!(matches!(error, GatewayError::Listen { .. }), "{error}");
 }
 

@@ -1,4 +1,4 @@
-//! How much one client, and all of them, may ask.
+//! Per-client and global limits.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ const ECHO: &str = "/v2/models/echo/infer";
 const SLOW: &str = "/v2/models/slow/infer";
 const REQUEST: &str = r#"{"inputs":[]}"#;
 
-/// On a paused clock, what is used up stays used up.
+/// Returns settings with a rate limit. On a paused clock, the quota does not refill.
 fn limited(burst: u32) -> GatewayConfig {
     GatewayConfig { rate_per_second: 1, burst, ..config() }
 }
@@ -21,9 +21,9 @@ fn limited(burst: u32) -> GatewayConfig {
 async fn who_asks_too_much_waits_and_a_second_client_is_unaffected() {
     let gate = Gate::paused(limited(1_000));
     let mut greedy = gate.caller().await;
-    let mut held_back = 0;
+    let mut throttled = 0;
     let mut served = 0;
-    while held_back < 5 {
+    while throttled < 5 {
         let reply = greedy.post_with(ECHO, &[("X-Api-Key", "greedy")], REQUEST).await;
         match reply.status {
             200 => served += 1,
@@ -33,13 +33,13 @@ async fn who_asks_too_much_waits_and_a_second_client_is_unaffected() {
                 assert!((1..=2).contains(&seconds), "{seconds}");
                 assert_eq!(reply.header("cache-control"), Some("no-store"));
                 assert_eq!(reply.header("ratelimit"), Some("\"client\";r=0;t=1"));
-                held_back += 1;
+                throttled += 1;
             }
         }
         assert!(reply.header("ratelimit-policy").unwrap().starts_with("\"client\";q=1000;w="));
     }
     assert!(1_000 <= served, "{served}");
-    // The same connection went on all the time, and other clients do not notice.
+    // The connection stays open, and other clients are unaffected.
     for key in ["modest", "shy"] {
         let reply = greedy.post_with(ECHO, &[("X-Api-Key", key)], REQUEST).await;
         assert_eq!(
@@ -48,7 +48,7 @@ async fn who_asks_too_much_waits_and_a_second_client_is_unaffected() {
         );
     }
     assert_eq!(gate.caller().await.post(ECHO, REQUEST).await.status, 200, "by address");
-    // Health and metrics are never held back.
+    // Health checks and metrics are never rate-limited.
     for path in ["/livez", "/readyz", "/health", "/metrics", "/v2/health/ready"] {
         assert_eq!(greedy.get(path).await.status, 200);
     }
@@ -76,7 +76,7 @@ async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has
     let gate = Gate::paused(GatewayConfig { model_rate_per_second: 3, x_ratelimit: true, ..config() });
     let mut caller = gate.caller().await;
     let mut served = 0;
-    let mut refused = 0;
+    let mut rejected = 0;
     for n in 0..10 {
         let reply = caller.post_with(ECHO, &[("X-Api-Key", &format!("client {n}"))], REQUEST).await;
         match reply.status {
@@ -85,14 +85,14 @@ async fn a_model_has_a_limit_of_all_clients_together_and_names_that_no_model_has
                 assert!(reply.error(429).contains("\"model\" allows 3 a second"));
                 assert_eq!(reply.json()["limit"], "model");
                 assert_eq!(reply.header("x-ratelimit-remaining"), Some("0"));
-                refused += 1;
+                rejected += 1;
             }
         }
         assert_eq!(reply.header("ratelimit-policy"), Some("\"model\";q=3;w=1"));
         assert_eq!(reply.header("x-ratelimit-limit"), Some("3"));
     }
-    assert!(3 <= served && 0 < refused, "{served} {refused}");
-    // Whoever looks at a model takes nothing from those who run it, and another model is another limit.
+    assert!(3 <= served && 0 < rejected, "{served} {rejected}");
+    // Metadata requests do not count against a model's limit, and each model has its own.
     assert_eq!(caller.get("/v2/models/echo").await.header("ratelimit"), None);
     let sum = r#"{"inputs":[]}"#;
     assert_eq!(caller.post("/v2/models/add/infer", sum).await.status, 400);
@@ -112,14 +112,14 @@ async fn bytes_are_charged_and_one_large_body_is_let_through_and_paid_off() {
     let reply = caller.post(ECHO, &large).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
     assert_eq!(reply.header("ratelimit-policy"), Some("\"client-bytes\";q=100000;w=1;qu=\"content-bytes\""));
-    // Twenty seconds' worth.
+    // That body used twenty seconds of quota.
     let reply = caller.post(ECHO, REQUEST).await;
     assert!(reply.error(429).contains("\"client-bytes\" allows 100000 bytes a second"));
     assert_eq!(reply.json()["limit"], "client-bytes");
     let after: u64 = reply.header("retry-after").unwrap().parse().unwrap();
-    let told: u64 = reply.header("ratelimit").unwrap().rsplit_once("t=").unwrap().1.parse().unwrap();
-    assert!((5..=24).contains(&after) && told <= after, "{after} {told}");
-    // Other clients do not pay for it, and a request without a body costs none.
+    let reset: u64 = reply.header("ratelimit").unwrap().rsplit_once("t=").unwrap().1.parse().unwrap();
+    assert!((5..=24).contains(&after) && reset <= after, "{after} {reset}");
+    // Other clients are unaffected, and a request without a body uses no byte quota.
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", "weld")], REQUEST).await.status, 200);
     assert_eq!(caller.get("/v2/models/echo").await.status, 200);
 }
@@ -156,13 +156,13 @@ async fn clients_behind_a_trusted_proxy_are_told_apart() {
     }
     let gate = Gate::paused(limited(2));
     let mut stranger = gate.caller().await;
-    let mut refused = 0;
+    let mut rejected = 0;
     for n in 0..10 {
         let forged = format!("192.0.2.{n}");
         let reply = stranger.post_with(ECHO, &[("X-Forwarded-For", &forged)], REQUEST).await;
-        refused += usize::from(reply.status == 429);
+        rejected += usize::from(reply.status == 429);
     }
-    assert!(5 <= refused, "{refused}: whoever is no trusted proxy does not say where clients are");
+    assert!(5 <= rejected, "{rejected}: whoever is no trusted proxy does not say where clients are");
 }
 
 #[tokio::test]
@@ -189,16 +189,16 @@ async fn each_entry_of_a_batch_is_charged() {
     // Seven more than the burst, and one for the next request.
     assert_eq!(caller.post(ECHO, REQUEST).await.header("ratelimit"), Some("\"client\";r=0;t=8"));
 
-    // Without a full quota, it gets what is left.
+    // Without a full quota, a batch gets only the remainder.
     let other = [("X-Api-Key", "other")];
     assert_eq!(caller.post_with(ECHO, &other, REQUEST).await.status, 200);
     let reply = caller.post_with("/rpc", &other, json!(batch).to_string()).await.json();
     let answers = reply.as_array().unwrap();
-    let (served, refused): (Vec<_>, Vec<_>) =
+    let (served, rejected): (Vec<_>, Vec<_>) =
         answers.iter().partition(|answer| answer.get("result").is_some());
     assert_eq!(served.len(), 2, "{reply}");
-    assert!(refused.iter().all(|answer| answer["error"]["data"]["name"] == "RATE_LIMITED"));
-    assert!(refused.iter().all(|answer| 0 < answer["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
+    assert!(rejected.iter().all(|answer| answer["error"]["data"]["name"] == "RATE_LIMITED"));
+    assert!(rejected.iter().all(|answer| 0 < answer["error"]["data"]["retry_after_ms"].as_u64().unwrap()));
 }
 
 #[tokio::test]
@@ -233,11 +233,11 @@ async fn who_invents_names_has_no_more_places_for_each_of_them() {
         caller.send(SLOW, &[("X-Forwarded-For", "192.0.2.1"), ("X-Api-Key", &name)], REQUEST).await;
         flood.push(caller);
     }
-    let refused = async || gate.metric(r#"lineside_busy_total{reason="share"}"#).await;
+    let rejected = async || gate.metric(r#"lineside_busy_total{reason="share"}"#).await;
     let waiting = || gate.line.waiting.load(Ordering::SeqCst);
-    eventually("each request waits or was refused", async || waiting() + refused().await as usize == 60)
+    eventually("each request waits or was refused", async || waiting() + rejected().await as usize == 60)
         .await;
-    // Sixteen shares of seventeen; whoever comes from elsewhere, or with a key, finds a place.
+    // One address gets at most 16 of 17 shares, which leaves permits for other addresses and for API keys.
     assert!(waiting() < 40, "{} of 40 places are taken by one address", waiting());
     let mut other = gate.caller().await;
     assert_eq!(other.post_with(ECHO, &[("X-Forwarded-For", "192.0.2.2")], REQUEST).await.status, 200);
@@ -255,7 +255,7 @@ async fn a_batch_has_no_more_places_than_anybody_else() {
     let mut caller = gate.caller().await;
     caller.send("/rpc", &[], json!(batch).to_string()).await;
     eventually("two of them wait", async || gate.line.waiting.load(Ordering::SeqCst) == 2).await;
-    // The shard has one thread: when it answers this, the other three have asked for a place too.
+    // The shard has one thread, so by this response the other three have also tried to get a permit.
     assert_eq!(gate.caller().await.get("/livez").await.status, 200);
     gate.line.go.add_permits(2);
     let answers = caller.reply().await.json();
@@ -278,7 +278,7 @@ async fn bodies_have_a_bound_together_and_connections_too() {
     eventually("its body is held", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
     let mut second = gate.caller().await;
     assert!(second.post(ECHO, &large).await.error(503).contains("memory budget"));
-    // That answer closes its connection, because the rest of its body was left unread.
+    // That rejection closes the connection, because the rest of the body was left unread.
     second.closed().await;
     drop(second);
     eventually("its place is free", async || gate.caller().await.get("/v2").await.status == 200).await;
@@ -313,19 +313,19 @@ async fn tensors_made_out_of_json_count_like_bodies() {
     let gate = Gate::with(GatewayConfig { body_bytes_max: 1 << 20, bodies_bytes_max: 1 << 20, ..config() });
     // 200,000 numbers are 400 KB of text and 1.6 MB of FP64.
     let data = vec!["1"; 200_000].join(",");
-    let ask = |datatype: &str| {
+    let request = |datatype: &str| {
         format!(r#"{{"inputs":[{{"name":"x","shape":[200000],"datatype":"{datatype}","data":[{data}]}}]}}"#)
     };
     let mut caller = gate.caller().await;
-    assert!(caller.post(ECHO, ask("FP64")).await.error(503).contains("memory budget"));
-    assert_eq!(caller.post(ECHO, ask("UINT8")).await.status, 200);
+    assert!(caller.post(ECHO, request("FP64")).await.error(503).contains("memory budget"));
+    assert_eq!(caller.post(ECHO, request("UINT8")).await.status, 200);
 }
 
 #[tokio::test]
 async fn an_answer_that_nobody_reads_holds_its_room_until_it_is_gone() {
     const BYTES: usize = 8 << 20;
     let gate = Gate::with(GatewayConfig { body_bytes_max: 9 << 20, bodies_bytes_max: 40 << 20, ..config() });
-    // Each byte becomes "0," in the answer: sixteen megabytes, more than the sockets hold between the two.
+    // Each byte becomes "0," in the response: 16 MB, which is more than the socket buffers hold.
     let input = json!({"name": "x", "shape": [BYTES], "datatype": "UINT8", "parameters": {"binary_data_size": BYTES}});
     let request = json!({"inputs": [input]});
     let head = request.to_string();
@@ -334,7 +334,7 @@ async fn an_answer_that_nobody_reads_holds_its_room_until_it_is_gone() {
     let headers = [("Inference-Header-Content-Length", length.as_str())];
     let mut lazy = gate.lazy_caller().await;
     lazy.send(ECHO, &headers, &body).await;
-    lazy.answer_begins().await;
+    lazy.readable().await;
     eventually("its answer is in the way of others", async || {
         let reply = gate.caller().await.post_with(ECHO, &headers, &body).await;
         reply.status == 503 && reply.json()["executed"] == "yes"

@@ -1,4 +1,4 @@
-//! The made-up cluster: it adds, echoes, holds and fails as it is told.
+//! The fake cluster. Depending on the model's name, it adds, echoes, blocks or fails.
 
 use std::{
     sync::{
@@ -27,38 +27,38 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{manage::MadeUp, tasks};
+use crate::{manage::FakeBackend, tasks};
 
 pub(crate) const PRESS: NodeId = NodeId::from_bytes([0xa1; 16]);
 pub(crate) const WELD: NodeId = NodeId::from_bytes([0xb2; 16]);
 pub(crate) const DRILL: NodeId = NodeId::from_bytes([0xc3; 16]);
 
 pub(crate) struct Line {
-    /// The shards that asked for a cluster.
+    /// The shards that called the cluster factory.
     pub(crate) shards: Mutex<Vec<usize>>,
-    /// The calls that came, with the memory of each call's chunks.
+    /// The calls received, each with its payload chunks.
     pub(crate) calls: Mutex<Vec<(InferCall, Vec<Bytes>)>>,
     /// The context of the last generation.
     pub(crate) generation: Mutex<CallContext>,
-    /// Calls of `slow` that wait now, and those that were dropped while they waited.
+    /// The numbers of `slow` calls that are blocked, and that were dropped while blocked.
     pub(crate) waiting: AtomicUsize,
     pub(crate) dropped: AtomicUsize,
-    /// Lets calls of `slow` go on.
+    /// Each permit releases one `slow` call.
     pub(crate) go: Semaphore,
     pub(crate) is_ready: AtomicBool,
-    /// Whether all members were heard of.
+    /// Whether the member list is complete.
     pub(crate) is_complete: AtomicBool,
-    /// Whether there are models that take images and texts, too.
+    /// Whether the models of [`tasks::models`] are listed.
     pub(crate) has_tasks: AtomicBool,
-    /// Further models, which give back what they are given.
+    /// Additional models, which echo their inputs.
     pub(crate) further: Mutex<Vec<ModelInfo>>,
-    /// The changes that were asked for, and until when.
+    /// The requested changes, with their deadlines.
     pub(crate) changes: Mutex<Vec<(Change, ChangeParams, Instant)>>,
-    /// The orders that operators gave, to whom, and who they were.
+    /// The operators' commands, each with its target member and its author.
     pub(crate) orders: Mutex<Vec<(Order, NodeId, String)>>,
-    /// The log; without one it cannot be changed.
+    /// The log control. Without one, the log level cannot be changed.
     pub(crate) log: Mutex<Option<Arc<Log>>>,
-    /// What each member was last heard of, and the bell that rings when that changes.
+    /// The `seen_ms_ago` of every member. `changed` signals updates.
     pub(crate) seen_ms_ago: AtomicU64,
     pub(crate) changed: watch::Sender<()>,
 }
@@ -104,8 +104,8 @@ impl Default for Line {
 }
 
 impl Line {
-    /// Members change.
-    pub(crate) fn heard(&self, ms_ago: u64) {
+    /// Sets `seen_ms_ago`, and signals a membership change.
+    pub(crate) fn set_seen(&self, ms_ago: u64) {
         self.seen_ms_ago.store(ms_ago, Ordering::SeqCst);
         self.changed.send_replace(());
     }
@@ -115,8 +115,8 @@ impl Line {
     }
 
     async fn hold(&self) {
-        struct Waits<'a>(&'a Line, bool);
-        impl Drop for Waits<'_> {
+        struct WaitGuard<'a>(&'a Line, bool);
+        impl Drop for WaitGuard<'_> {
             fn drop(&mut self) {
                 if !self.1 {
                     self.0.dropped.fetch_add(1, Ordering::SeqCst);
@@ -126,9 +126,9 @@ impl Line {
             }
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        let mut waits = Waits(self, false);
+        let mut guard = WaitGuard(self, false);
         self.go.acquire().await.unwrap().forget();
-        waits.1 = true;
+        guard.1 = true;
     }
 }
 
@@ -158,8 +158,8 @@ fn outputs(model: &str, inputs: Vec<Tensor>) -> Result<Vec<Tensor>, Fault> {
     })
 }
 
-/// How a node runs a model whose requests it joins.
-fn joining() -> EngineInfo {
+/// The engine of a model with dynamic batching.
+fn batching_engine() -> EngineInfo {
     EngineInfo {
         sha256: "5a".repeat(32),
         provider: "cpu".to_owned(),
@@ -177,7 +177,7 @@ impl Line {
         let chunks = call.payload.clone().into_chunks();
         self.calls.lock().unwrap().push((call.clone(), chunks.clone()));
         let model = call.params.model.clone();
-        let refused = |fault: Fault| CallError::Refused { node: PRESS, fault, attempts: 1 };
+        let rejected = |fault: Fault| CallError::Refused { node: PRESS, fault, attempts: 1 };
         match (model.as_str(), call.params.version) {
             ("slow", _) => self.hold().await,
             ("busy", _) => {
@@ -199,12 +199,12 @@ impl Line {
             ("add", Some(version)) => return Err(CallError::UnknownVersion { model, version }),
             _ => return Err(CallError::UnknownModel { model }),
         }
-        let inputs = split_tensors(call.params.inputs.clone(), &chunks.concat().into()).map_err(refused)?;
+        let inputs = split_tensors(call.params.inputs.clone(), &chunks.concat().into()).map_err(rejected)?;
         let outputs = match call.params.task {
             Some(task) => tasks::outputs(task, &call, &inputs),
             None => outputs(model.as_str(), inputs),
         };
-        let outputs = outputs.map_err(refused)?;
+        let outputs = outputs.map_err(rejected)?;
         let (headers, payload) = join_tensors(&outputs);
         let latest = if call.params.task.is_some() { 1 } else { 2 };
         let version = call.params.version.unwrap_or(ModelVersion(latest));
@@ -294,7 +294,7 @@ impl Line {
     }
 }
 
-/// A file on its way into the made-up cluster, which remembers of it how long it was.
+/// A model upload that records only the file's length.
 struct Upload {
     name: ModelName,
     version: Option<ModelVersion>,
@@ -355,7 +355,10 @@ impl ModelRegistry for Line {
         let mut models = vec![
             model("add", 1, ModelState::Ready),
             model("add", 2, ModelState::Ready),
-            ModelInfo { engine: Some(Box::new(joining())), ..one_input(model("echo", 1, ModelState::Ready)) },
+            ModelInfo {
+                engine: Some(Box::new(batching_engine())),
+                ..one_input(model("echo", 1, ModelState::Ready))
+            },
             one_input(model("torn", 1, ModelState::Unavailable)),
         ];
         if self.has_tasks.load(Ordering::SeqCst) {
@@ -457,7 +460,7 @@ impl Administration for Line {
     }
 
     fn management(&self) -> Option<&dyn Management> {
-        Some(&MadeUp("add"))
+        Some(&FakeBackend("add"))
     }
 
     fn log(&self) -> Option<Arc<dyn LogControl>> {

@@ -1,4 +1,4 @@
-//! The whole gateway over real sockets, with a made-up cluster behind it.
+//! Tests of the whole gateway over real sockets, backed by a fake cluster.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 

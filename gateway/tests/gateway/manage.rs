@@ -1,4 +1,4 @@
-//! Made-up keys, model versions and records, for the tests that call every method. `tests/access` has real ones.
+//! Fake keys, model versions and records, for the tests that call every method. `tests/access` uses real ones.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ use crate::{gate::Gate, line::PRESS};
 pub(crate) const KEY: &str = "1a1a1a1a1a1a1a1a";
 pub(crate) const RECORD: &str = "0000000000010000000001-a1";
 
-type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
+type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
-/// Has one key and one record, both for this model.
-pub(crate) struct MadeUp(pub(crate) &'static str);
+/// A backend with one key and one record, both for the given model.
+pub(crate) struct FakeBackend(pub(crate) &'static str);
 
-impl MadeUp {
-    /// The gateway serves its record until the result is dropped.
+impl FakeBackend {
+    /// Installs the record backend, which the gateway serves until the result is dropped.
     pub(crate) fn records_at(self, gate: &Gate) -> Arc<Self> {
         let records = Arc::new(self);
         gate.services.set_records(&records);
@@ -37,7 +37,7 @@ impl MadeUp {
     }
 }
 
-impl Management for MadeUp {
+impl Management for FakeBackend {
     fn has_authority(&self) -> bool {
         true
     }
@@ -46,7 +46,7 @@ impl Management for MadeUp {
         Box::pin(async { false })
     }
 
-    fn keys(&self) -> Later<'_, Vec<ApiKeyRow>> {
+    fn keys(&self) -> BackendFuture<'_, Vec<ApiKeyRow>> {
         let row = ApiKeyRow {
             id: KEY.parse().unwrap(),
             name: "camera".to_owned(),
@@ -61,17 +61,17 @@ impl Management for MadeUp {
         Box::pin(async { Ok(vec![row]) })
     }
 
-    /// No trust list follows, and the gateway waits for one each time: keys for some models are rejected to spare that.
-    fn create_key(&self, order: ApiKeyOrder, _end: u64, _by: String) -> Later<'_, WholeApiKey> {
+    /// Rejects scoped keys to save time: after each creation, the gateway waits for a trust list that never arrives.
+    fn create_key(&self, order: ApiKeyOrder, _end: u64, _by: String) -> BackendFuture<'_, WholeApiKey> {
         let key = (order.models == ["*"]).then(WholeApiKey::random);
         Box::pin(async { key.ok_or_else(|| Fault::new(FaultCode::Busy, "made up")) })
     }
 
-    fn revoke_key(&self, _id: ApiKeyId, _by: String) -> Later<'_, ()> {
+    fn revoke_key(&self, _id: ApiKeyId, _by: String) -> BackendFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn desired(&self, model: ModelName, _deadline: Instant) -> Later<'_, Option<DesiredModel>> {
+    fn desired(&self, model: ModelName, _deadline: Instant) -> BackendFuture<'_, Option<DesiredModel>> {
         let entry = json!({
             "version": "1", "revision": {"counter": 1, "node": PRESS}, "state": "active", "source": PRESS,
             "action": "push", "at_ms": 1,
@@ -85,13 +85,13 @@ impl Management for MadeUp {
         _params: RollbackParams,
         _by: String,
         _deadline: Instant,
-    ) -> Later<'_, RollbackResult> {
+    ) -> BackendFuture<'_, RollbackResult> {
         Box::pin(async {
             Ok(RollbackResult { version: ModelVersion(1), rolled_back: vec![ModelVersion(2)] })
         })
     }
 
-    fn check_rollback(&self, _params: RollbackParams) -> Later<'_, RollbackCheck> {
+    fn check_rollback(&self, _params: RollbackParams) -> BackendFuture<'_, RollbackCheck> {
         Box::pin(async {
             Ok(RollbackCheck { version: ModelVersion(1), rolled_back: Vec::new(), trial: None })
         })
@@ -102,14 +102,14 @@ impl Management for MadeUp {
     }
 }
 
-impl RecordBackend for MadeUp {
-    fn call(&self, request: Request, _deadline: Instant) -> Later<'_, Bytes> {
+impl RecordBackend for FakeBackend {
+    fn call(&self, request: Request, _deadline: Instant) -> BackendFuture<'_, Bytes> {
         let record = json!({
             "id": RECORD, "time_ms": 1, "member": "press", "model": self.0, "verdict": "nok", "labels": [],
             "prediction_omitted": false, "durations": {"total_ms": 1.5},
             "image": {"media_type": "application/octet-stream", "bytes": 4},
         });
-        // With every field, as a member writes it.
+        // The round trip fills in every field, as a member would.
         let page = json!({"records": [record], "unreachable": [], "recording": true});
         let record = json!(serde_json::from_value::<Found>(page).unwrap().records[0]);
         let response = match request {

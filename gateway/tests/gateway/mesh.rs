@@ -25,10 +25,10 @@ pub(crate) struct TestCluster {
     _home: TempDir,
 }
 
-/// A client serves nothing: what would come drops its call.
-struct Nothing;
+/// The client's service, which drops every incoming call.
+struct NoService;
 
-impl Service for Nothing {
+impl Service for NoService {
     fn serve(&self, _call: Incoming) -> Served {
         Served::Done
     }
@@ -39,7 +39,7 @@ impl TestCluster {
         Self::with(config, Role::Client)
     }
 
-    /// The same, with a caller of this role.
+    /// Creates a cluster whose caller has `role`.
     pub(crate) fn with(config: GatewayConfig, role: Role) -> Self {
         set_patient(true);
         let home = tempfile::tempdir().unwrap();
@@ -62,7 +62,7 @@ impl TestCluster {
             MeshConfig::dialling(),
             Arc::clone(&own),
             Arc::new(TestPresence::of(&own)),
-            Arc::new(Nothing),
+            Arc::new(NoService),
         )
         .unwrap();
         Self { line, shared, gateway, client, _home: home }

@@ -1,4 +1,4 @@
-//! The Open Inference Protocol as its clients speak it.
+//! Valid requests of the Open Inference Protocol.
 
 use serde_json::{Value, json};
 
@@ -66,11 +66,11 @@ async fn binary_tensors_pass_through_as_slices_of_one_buffer_each_at_its_place()
         json["outputs"].as_array().unwrap().iter().map(|o| &o["parameters"]["binary_data_size"]).collect();
     assert_eq!(sizes, [100, 3, 64]);
     assert!(json["outputs"][0].get("data").is_none());
-    // Without padding: that is only between members.
+    // The response has no padding, which is used only between members.
     assert_eq!(&reply.body[length..], [&[1; 100][..], &[2; 3], &[3; 64]].concat());
 
     let (call, chunks) = gate.line.last_call();
-    let places: Vec<usize> = chunks
+    let offsets: Vec<usize> = chunks
         .iter()
         .scan(0, |at, chunk| {
             let start = *at;
@@ -79,9 +79,9 @@ async fn binary_tensors_pass_through_as_slices_of_one_buffer_each_at_its_place()
         })
         .collect();
     // Tensor, padding, tensor, padding, tensor.
-    assert_eq!(places, [0, 100, 128, 131, 192]);
+    assert_eq!(offsets, [0, 100, 128, 131, 192]);
     assert_eq!(call.params.inputs[1].byte_length, 3);
-    // One behind the other in memory: nobody copied them out of the body.
+    // The tensors are adjacent in memory, so they were not copied out of the body.
     let range = |at: usize| chunks[at].as_ptr_range();
     assert_eq!((range(0).end, range(2).end), (range(2).start, range(4).start));
 }
@@ -121,7 +121,7 @@ async fn a_body_that_comes_in_pieces_is_one_body() {
     assert_eq!(reply.status, 200, "{}", reply.text());
     assert!(reply.body.ends_with(&tensor));
 
-    // The same connection, now without a length before it.
+    // A chunked body on the same connection.
     let json = add(&json!([1, 2])).to_string();
     caller.write("POST /v2/models/add/infer HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n").await;
     for piece in json.as_bytes().chunks(40) {
@@ -159,8 +159,8 @@ async fn a_raw_body_is_the_only_input_of_its_model() {
     assert_eq!(reply.status, 200, "{}", reply.text());
     assert!(reply.body.ends_with(&tensor));
     assert_eq!(gate.line.last_call().0.params.inputs[0].shape, [2, 2]);
-    let words = caller.post_with("/v2/models/add/infer", &raw, &tensor).await.error(400);
-    assert!(words.contains("2 inputs"), "{words}");
+    let message = caller.post_with("/v2/models/add/infer", &raw, &tensor).await.error(400);
+    assert!(message.contains("2 inputs"), "{message}");
 }
 
 #[tokio::test]
@@ -219,8 +219,8 @@ async fn metadata_says_what_the_server_and_its_models_are() {
         let reply = caller.get(path).await;
         assert_eq!((reply.status, reply.json()), (200, json!({"name": "add", "ready": true})), "{path}");
     }
-    let words = caller.get("/v2/models/torn/ready").await.error(503);
-    assert!(words.contains("UNAVAILABLE: the file is damaged"), "{words}");
+    let message = caller.get("/v2/models/torn/ready").await.error(503);
+    assert!(message.contains("UNAVAILABLE: the file is damaged"), "{message}");
 }
 
 #[tokio::test]
@@ -228,26 +228,26 @@ async fn a_failed_call_becomes_the_status_that_its_client_should_act_on() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
     let request = json!({"inputs": []}).to_string();
-    let mut ask = async |model: &str| caller.post(&format!("/v2/models/{model}/infer"), &request).await;
+    let mut infer = async |model: &str| caller.post(&format!("/v2/models/{model}/infer"), &request).await;
 
-    let busy = ask("busy").await;
+    let busy = infer("busy").await;
     assert!(busy.error(503).contains("all 2 nodes"));
     assert_eq!(busy.header("retry-after"), Some("2"));
 
-    let lost = ask("lost").await;
+    let lost = infer("lost").await;
     assert!(lost.error(502).contains("after 3 attempts"));
     assert_eq!(lost.json()["executed"], "maybe");
     assert_eq!(lost.header("x-lineside-node"), Some(WELD.to_string().as_str()));
     assert_eq!((lost.header("x-lineside-attempts"), lost.header("retry-after")), (Some("3"), None));
 
-    let late = ask("late").await;
+    let late = infer("late").await;
     assert_eq!(late.json()["code"], "DEADLINE_EXCEEDED");
     assert!(["X-Request-Timeout-Ms", "gateway.deadline"].iter().all(|name| late.error(504).contains(*name)));
-    assert!(ask("busy").await.error(503).contains("node.queue_max"));
-    assert!(ask("loading").await.error(503).contains("it is being loaded"));
-    let refused = ask("add").await;
-    assert!(refused.error(400).contains("add takes the inputs a and b"));
-    assert_eq!(refused.header("x-lineside-node"), Some(PRESS.to_string().as_str()));
+    assert!(infer("busy").await.error(503).contains("node.queue_max"));
+    assert!(infer("loading").await.error(503).contains("it is being loaded"));
+    let rejected = infer("add").await;
+    assert!(rejected.error(400).contains("add takes the inputs a and b"));
+    assert_eq!(rejected.header("x-lineside-node"), Some(PRESS.to_string().as_str()));
 }
 
 #[tokio::test]
@@ -257,8 +257,8 @@ async fn what_json_cannot_hold_is_an_error_that_names_the_way_out() {
     for (model, problem) in [("nan", "NaN"), ("half", "that JSON cannot represent")] {
         let path = format!("/v2/models/{model}/infer");
         let reply = caller.post(&path, r#"{"inputs":[]}"#).await;
-        let words = reply.error(400);
-        assert!(words.contains(problem) && words.contains("binary_data_output"), "{words}");
+        let message = reply.error(400);
+        assert!(message.contains(problem) && message.contains("binary_data_output"), "{message}");
         assert_eq!(
             (reply.json()["executed"].as_str(), reply.header("x-lineside-attempts")),
             (Some("yes"), Some("2"))

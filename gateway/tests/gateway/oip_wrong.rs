@@ -1,4 +1,4 @@
-//! Wrong requests: each is told what is wrong, and the gateway goes on.
+//! Invalid requests: each gets a specific error, and the gateway keeps serving.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn an_unknown_model_is_told_in_the_words_that_clients_look_for() {
         "/v2/models/..%2f..%2fetc/infer",
         "/v2/models/%ff/infer",
     ] {
-        // Whatever is wrong with the body beside it.
+        // An unknown model takes precedence over an invalid body.
         for request in [r#"{"inputs":[]}"#, "{}", ""] {
             let reply = caller.post(path, request).await;
             assert!(reply.error(404).starts_with("Request for unknown model"), "{path}: {}", reply.text());
@@ -117,11 +117,11 @@ async fn each_wrong_input_is_named_with_what_it_should_be() {
         (input(r#""shape":[2],"datatype":"INT8","encoding":"base64","data":"AA==""#), "needs 2 bytes"),
     ];
     for (body, expected) in wrong {
-        let words = caller.post(INFER, &body).await.error(400);
-        assert!(words.contains(expected), "{}: {words}", &body[..body.len().min(120)]);
-        assert!(words.len() < 1_000, "{} bytes of words", words.len());
+        let message = caller.post(INFER, &body).await.error(400);
+        assert!(message.contains(expected), "{}: {message}", &body[..body.len().min(120)]);
+        assert!(message.len() < 1_000, "{} bytes of words", message.len());
     }
-    // Bytes that no text is made of.
+    // Invalid UTF-8.
     for body in [
         &b"{\"inputs\":[],\"id\":\"\xff\"}"[..],
         b"{\"inputs\":[{\"name\":\"a\",\"shape\":[1],\"datatype\":\"BYTES\",\"data\":[\"\xc3\x28\"]}]}",
@@ -134,19 +134,19 @@ async fn each_wrong_input_is_named_with_what_it_should_be() {
 
 #[tokio::test]
 async fn lists_far_beyond_their_limits_are_refused_and_take_no_memory_for_it() {
-    refuse_long_lists().await;
+    reject_long_lists().await;
 }
 
 #[tokio::test]
 #[ignore = "needs the machine alone"]
 async fn lists_far_beyond_their_limits_are_refused_quickly() {
-    let slowest = refuse_long_lists().await;
+    let slowest = reject_long_lists().await;
     // A second is promised for an optimised build.
     assert!(slowest < Duration::from_secs(10), "{slowest:?}");
 }
 
-/// Checks that oversized lists are refused, and returns the longest response time.
-async fn refuse_long_lists() -> Duration {
+/// Checks that oversized lists are rejected, and returns the longest response time.
+async fn reject_long_lists() -> Duration {
     let mut slowest = Duration::ZERO;
     let gate = Gate::open();
     let mut caller = gate.caller().await;
@@ -174,8 +174,8 @@ async fn refuse_long_lists() -> Duration {
         (format!(r#"{{{}}}"#, list(&|at| format!(r#""{at}":1"#))), "missing field `inputs`"),
     ] {
         let since = tokio::time::Instant::now();
-        let words = caller.post(INFER, &body).await.error(400);
-        assert!(words.contains(expected), "{body:.100}: {words}");
+        let message = caller.post(INFER, &body).await.error(400);
+        assert!(message.contains(expected), "{body:.100}: {message}");
         slowest = slowest.max(since.elapsed());
     }
     assert_eq!(caller.get("/livez").await.status, 200);
@@ -194,8 +194,8 @@ async fn binary_sizes_must_add_up() {
         (1, -4, 4, "invalid value"),
         (1, i64::MAX, 4, "4 bytes are left"),
     ] {
-        let words = caller.post_binary(INFER, &request(shape, size), &[&vec![0; sent]]).await.error(400);
-        assert!(words.contains(expected), "{shape} {size} {sent}: {words}");
+        let message = caller.post_binary(INFER, &request(shape, size), &[&vec![0; sent]]).await.error(400);
+        assert!(message.contains(expected), "{shape} {size} {sent}: {message}");
     }
     for (length, expected) in [
         ("9999", "but the body has"),
@@ -207,15 +207,15 @@ async fn binary_sizes_must_add_up() {
         ("5", "EOF"),
     ] {
         let headers = [("Inference-Header-Content-Length", length)];
-        let words = caller.post_with(INFER, &headers, "{\"inputs\":[]}").await.error(400);
-        assert!(words.contains(expected), "{length}: {words}");
+        let message = caller.post_with(INFER, &headers, "{\"inputs\":[]}").await.error(400);
+        assert!(message.contains(expected), "{length}: {message}");
     }
 }
 
 #[tokio::test]
 async fn a_body_over_the_limit_is_refused_and_its_sender_can_read_why() {
     let gate = Gate::with(GatewayConfig { body_bytes_max: 1 << 20, ..config() });
-    // 5 MB that nobody will read are on their way when the answer comes.
+    // The response arrives while the client is still sending its 5 MB.
     let mut caller = gate.caller().await;
     let reply = caller.post(INFER, vec![b' '; 5 << 20]).await;
     assert!(reply.error(413).contains("1048576 bytes"));
@@ -223,14 +223,14 @@ async fn a_body_over_the_limit_is_refused_and_its_sender_can_read_why() {
         (reply.json()["code"].as_str(), reply.header("connection")),
         (Some("LIMIT_EXCEEDED"), Some("close"))
     );
-    // Without a length before it, the limit shows only on the way.
+    // A chunked body exceeds the limit only while it is being read.
     let mut caller = gate.caller().await;
     caller.write(format!("POST {INFER} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")).await;
     for _ in 0..20 {
         caller.write([b"10000\r\n".as_slice(), &[b' '; 0x10000], b"\r\n"].concat()).await;
     }
     caller.reply().await.error(413);
-    // Shapes cannot ask for more memory than a body may bring.
+    // A shape cannot claim more memory than the body size limit.
     let huge = r#"{"inputs":[{"name":"a","shape":[100000000],"datatype":"FP64","data":[1]}]}"#;
     gate.caller().await.post(INFER, huge).await.error(413);
 }
@@ -252,7 +252,7 @@ async fn a_path_or_method_that_is_not_there_is_told_what_is() {
         let reply = caller.post_with(INFER, &[("X-Request-Timeout-Ms", wrong)], "{}").await;
         assert!(reply.error(400).contains("1 to 60000"));
     }
-    // All of it over one connection.
+    // The connection has survived all of these.
     assert_eq!(caller.get("/livez").await.status, 200);
 }
 

@@ -1,4 +1,4 @@
-//! What OpenAI's clients find here.
+//! The OpenAI-compatible API.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{caller::Reply, gate::config, tasks};
 
-/// Checks that this is an error as those clients read it, and gives its code and words.
+/// Asserts that this is an error in OpenAI's format, and returns its code and message.
 fn error(reply: &Reply, status: u16) -> (String, String) {
     assert_eq!(reply.status, status, "{}", reply.text());
     assert_eq!(reply.header("content-type"), Some("application/json"));
@@ -95,8 +95,8 @@ async fn a_wrong_request_is_told_what_is_wrong_in_the_form_of_that_api() {
         (r#"{"model":"surface","input":"a"}"#, "[embed]"),
     ];
     for (body, problem) in wrong {
-        let (_, words) = error(&caller.post("/v1/embeddings", body).await, 400);
-        assert!(words.contains(problem), "{body}: {words}");
+        let (_, message) = error(&caller.post("/v1/embeddings", body).await, 400);
+        assert!(message.contains(problem), "{body}: {message}");
     }
     let deep = format!(r#"{{"model":"texts","input":{}"#, "[".repeat(100_000));
     error(&caller.post("/v1/embeddings", deep).await, 400);
@@ -118,7 +118,7 @@ async fn what_the_gateway_itself_refuses_has_that_form_too() {
     assert_eq!(reply.header("allow"), Some("POST"));
     let long = json!({"model": "texts", "input": "a".repeat(200)}).to_string();
     assert_eq!(error(&caller.post("/v1/embeddings", long).await, 413).0, "limit_exceeded");
-    // Elsewhere errors are as ever.
+    // Other routes keep the usual error format.
     let mut caller = gate.caller().await;
     caller.get("/v2/models/weld").await.error(404);
 }

@@ -1,4 +1,4 @@
-//! What the gateway says of itself, to programs and to people.
+//! The OpenAPI document, the documentation page and the web UI's files.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use crate::{
     gate::{Gate, config},
     jobs,
     line::Log,
-    manage::{MadeUp, RECORD},
+    manage::{FakeBackend, RECORD},
     schema::mismatch,
     tasks,
 };
@@ -35,7 +35,7 @@ async fn programs_find_a_description_of_every_path() {
 async fn the_reference_runs_nothing_but_its_own() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
-    let mut words = Vec::new();
+    let mut nonces = Vec::new();
     for _ in 0..2 {
         let reply = caller.get("/docs").await;
         assert_eq!((reply.status, reply.header("content-type")), (200, Some("text/html; charset=utf-8")));
@@ -44,9 +44,9 @@ async fn the_reference_runs_nothing_but_its_own() {
         let nonce = policy.split("script-src 'nonce-").nth(1).unwrap().split('\'').next().unwrap().to_owned();
         assert!(reply.text().contains(&format!("<script nonce=\"{nonce}\">")));
         assert_eq!(reply.header("x-content-type-options"), Some("nosniff"));
-        words.push(nonce);
+        nonces.push(nonce);
     }
-    assert_ne!(words[0], words[1], "the word is new for each answer");
+    assert_ne!(nonces[0], nonces[1], "the word is new for each answer");
 }
 
 #[tokio::test]
@@ -80,12 +80,12 @@ async fn head_tells_the_length_of_what_get_would_give() {
     }
 }
 
-/// An operation of the document, as a client made of it would call it.
+/// An operation of the document, called as a generated client would call it.
 struct Operation<'a> {
     document: &'a Value,
     verb: String,
     path: &'a str,
-    what: &'a Value,
+    spec: &'a Value,
     /// The path of a job.
     job: String,
     /// The ids of a file and of a batch.
@@ -100,12 +100,12 @@ impl Operation<'_> {
     fn all(document: &Value) -> Vec<Operation<'_>> {
         let mut all = Vec::new();
         for (path, item) in document["paths"].as_object().unwrap() {
-            for (verb, what) in item.as_object().unwrap() {
+            for (verb, spec) in item.as_object().unwrap() {
                 all.push(Operation {
                     document,
                     verb: verb.to_uppercase(),
                     path,
-                    what,
+                    spec,
                     job: String::new(),
                     file: String::new(),
                     batch: String::new(),
@@ -114,14 +114,14 @@ impl Operation<'_> {
                 });
             }
         }
-        // By their names: a region of memory is registered before somebody asks for its status.
+        // Sort by path, so that a shared memory region is registered before its status is requested.
         all.sort_by(|one, other| (one.path, &one.verb).cmp(&(other.path, &other.verb)));
         all
     }
 
-    /// The kinds of bodies that it takes, each with the example that the document gives.
+    /// Returns each accepted media type with the document's example body.
     fn bodies(&self) -> Vec<(String, Vec<u8>)> {
-        let Some(content) = self.what["requestBody"]["content"].as_object() else {
+        let Some(content) = self.spec["requestBody"]["content"].as_object() else {
             return vec![(String::new(), Vec::new())];
         };
         let example = |(media, body): (&String, &Value)| {
@@ -144,7 +144,7 @@ impl Operation<'_> {
                 _ if self.path == "/v1/login" => format!(r#"{{"code":"{}"}}"#, self.code).into(),
                 (_, Value::Null) if media == "application/json" => b"{}".to_vec(),
                 (_, Value::Null) => JPEG.to_vec(),
-                // The made-up line has a model of another name.
+                // The fake cluster's embedding model has another name.
                 (_, example) => example.to_string().replace("\"embed\"", "\"texts\"").into_bytes(),
             };
             (media.clone(), body)
@@ -152,7 +152,7 @@ impl Operation<'_> {
         content.iter().map(example).collect()
     }
 
-    async fn ask(&self, caller: &mut Caller, model: &str, headers: &str, body: &[u8]) -> Reply {
+    async fn send(&self, caller: &mut Caller, model: &str, headers: &str, body: &[u8]) -> Reply {
         let path = self.path.replace("/v1/predictions/{id}", &self.job);
         let path = path.replace("/v1/files/{id}", &format!("/v1/files/{}", self.file));
         let path = path.replace("/v1/batches/{id}", &format!("/v1/batches/{}", self.batch));
@@ -174,20 +174,20 @@ impl Operation<'_> {
         caller.reply().await
     }
 
-    /// Where an answer is none of those that the document tells.
+    /// Describes how a response differs from the documented ones, if it does.
     fn mismatch(&self, reply: &Reply, about: &str) -> Option<String> {
         let which = format!("{} {} {about}: {} {}", self.verb, self.path, reply.status, reply.text());
-        let mut told = &self.what["responses"][reply.status.to_string()];
-        if let Some(reference) = told["$ref"].as_str() {
-            told = self.document.pointer(reference.trim_start_matches('#')).unwrap();
+        let mut documented = &self.spec["responses"][reply.status.to_string()];
+        if let Some(reference) = documented["$ref"].as_str() {
+            documented = self.document.pointer(reference.trim_start_matches('#')).unwrap();
         }
         let media = reply.header("content-type").unwrap_or_default().split(';').next().unwrap();
-        let media = if media.starts_with("image/") && told["content"]["image/*"].is_object() {
+        let media = if media.starts_with("image/") && documented["content"]["image/*"].is_object() {
             "image/*"
         } else {
             media
         };
-        let problem = match (told, &told["content"], &told["content"][media]) {
+        let problem = match (documented, &documented["content"], &documented["content"][media]) {
             (Value::Null, ..) => Some("the document has no such status".to_owned()),
             (_, Value::Null, _) => (!reply.body.is_empty()).then(|| "a body came".to_owned()),
             (_, _, Value::Null) => Some(format!("the document has no {media}")),
@@ -210,15 +210,15 @@ async fn every_route_answers_as_the_document_says() {
         shared_memory: true,
         ..config()
     });
-    // What the document's example names.
+    // The region that the document's example names.
     std::fs::write("/dev/shm/lineside-example", [0; 8]).unwrap();
     *gate.line.log.lock().unwrap() = Some(Arc::new(Log(Mutex::new("info".to_owned()))));
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let document = gate.caller().await.get("/openapi.json").await.json();
-    let _home = jobs::take_without_running(&gate);
+    let _home = jobs::accept_without_running(&gate);
     let _press = crate::stations::Press::at(&gate);
-    let _workbench = crate::commissioning::Workbench::at(&gate);
-    let _records = MadeUp("add").records_at(&gate);
+    let _commissioning = crate::commissioning::FakeCommissioning::at(&gate);
+    let _records = FakeBackend("add").records_at(&gate);
     let login = gate.shared.auth.make_login();
     let mut operations = Operation::all(&document);
     assert!(40 < operations.len(), "{}", operations.len());
@@ -228,7 +228,7 @@ async fn every_route_answers_as_the_document_says() {
     let batch = format!(r#"{{"input_file_id":"{file}","endpoint":"/v2/models/add/infer"}}"#);
     let batch = gate.caller().await.post("/v1/batches", batch).await.json();
     let batch = batch["id"].as_str().unwrap();
-    // It has no end.
+    // This stream never ends.
     operations.retain(|operation| operation.path != "/v1/predictions/events");
     for operation in &mut operations {
         let is_deleted = operation.verb == "DELETE";
@@ -237,7 +237,7 @@ async fn every_route_answers_as_the_document_says() {
         let body = r#"{"model":"add","input":{}}"#;
         operation.job = jobs::location(&gate.caller().await.post("/v1/predictions", body).await);
         if operation.path.ends_with("/events") {
-            // They go on until it has ended.
+            // The event stream lasts until the job ends.
             gate.caller().await.post(&format!("{}/cancel", operation.job), "").await;
         }
         let needs_key = ["/v1/records", "/v1/cameras", "/v1/teaching"]
@@ -259,9 +259,9 @@ async fn every_route_answers_as_the_document_says() {
             )
             .code;
         let usual = if operation.path.ends_with("/predict") { "surface" } else { "add" };
-        let mut asked = Vec::new();
+        let mut cases = Vec::new();
         for (media, body) in operation.bodies() {
-            // A body of bytes alone is for a model with one input.
+            // A raw body needs a model with one input.
             let (model, headers, body) = match media.as_str() {
                 "" => (usual, String::new(), body),
                 "application/octet-stream" if operation.path.ends_with("/infer") => {
@@ -272,24 +272,24 @@ async fn every_route_answers_as_the_document_says() {
                 }
                 _ => (usual, format!("Content-Type: {media}\r\n"), body),
             };
-            let reply = operation.ask(&mut gate.caller().await, model, &headers, &body).await;
+            let reply = operation.send(&mut gate.caller().await, model, &headers, &body).await;
             let is_good = reply.status < 300 || operation.path == "/rpc/ws";
             assert!(is_good, "{} with its example as {media:?}: {}", operation.path, reply.text());
             if operation.path.contains("{model}") {
-                asked.push(("of nobody", "nobody", headers.clone(), body.clone()));
-                asked.push(("that is torn", "torn", headers.clone(), body.clone()));
+                cases.push(("of nobody", "nobody", headers.clone(), body.clone()));
+                cases.push(("that is torn", "torn", headers.clone(), body.clone()));
             }
-            if operation.what["requestBody"].is_object() {
-                asked.push(("packed", model, format!("{headers}Content-Encoding: br\r\n"), body.clone()));
-                asked.push(("garbage", model, headers.clone(), b"\"\xff".to_vec()));
-                asked.push(("too long", model, headers.clone(), vec![b' '; 2 << 20]));
+            if operation.spec["requestBody"].is_object() {
+                cases.push(("packed", model, format!("{headers}Content-Encoding: br\r\n"), body.clone()));
+                cases.push(("garbage", model, headers.clone(), b"\"\xff".to_vec()));
+                cases.push(("too long", model, headers.clone(), vec![b' '; 2 << 20]));
             }
-            asked.push(("its example", model, headers, body));
+            cases.push(("its example", model, headers, body));
         }
-        asked.push(("a time that is none", usual, "X-Request-Timeout-Ms: 0\r\n".to_owned(), Vec::new()));
-        asked.push(("as plain text", usual, "Accept: text/plain\r\n".to_owned(), Vec::new()));
-        for (about, model, headers, body) in asked {
-            let reply = operation.ask(&mut gate.caller().await, model, &headers, &body).await;
+        cases.push(("a time that is none", usual, "X-Request-Timeout-Ms: 0\r\n".to_owned(), Vec::new()));
+        cases.push(("as plain text", usual, "Accept: text/plain\r\n".to_owned(), Vec::new()));
+        for (about, model, headers, body) in cases {
+            let reply = operation.send(&mut gate.caller().await, model, &headers, &body).await;
             wrong.extend(operation.mismatch(&reply, about));
         }
     }

@@ -1,4 +1,4 @@
-//! What an operator and a probe see.
+//! Health probes, metrics, request ids and error bodies.
 
 use std::sync::atomic::Ordering;
 
@@ -35,7 +35,7 @@ async fn probes_see_whether_the_gateway_lives_and_whether_it_takes_work() {
     assert_eq!(caller.get("/v2/health/ready?exclude=cluster").await.json()["ready"], true);
     assert_eq!(caller.get("/livez?verbose").await.text(), "[+]ping ok\nlivez check passed\n");
     assert_eq!(caller.get("/livez").await.status, 200);
-    // Some probes ask for the head alone; nothing may follow it.
+    // Some probes use HEAD, whose response must have no body.
     caller
         .write(
             "HEAD /livez HTTP/1.1\r\nHost: x\r\n\r\nGET /v2 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
@@ -79,7 +79,7 @@ async fn the_metrics_tell_who_was_asked_for_what_and_what_came_of_it() {
         "lineside_members{state=\"down\"} 1".to_owned(),
         format!("lineside_node_up{press} 1"),
         format!("lineside_node_up{weld} 0"),
-        // Suspicion ends within seconds, and calls still go there.
+        // A suspect node counts as up: it still gets calls, and suspicion ends within seconds.
         format!("lineside_node_up{{node=\"{DRILL}\",name=\"drill\"}} 1"),
         format!("lineside_node_in_flight{press} 3"),
         format!("lineside_node_calls_total{press} 40"),
@@ -133,7 +133,7 @@ async fn whatever_is_refused_has_the_body_of_an_error() {
     ] {
         let mut caller = gate.caller().await;
         caller.write(head).await;
-        let words = caller.reply().await.error(status);
-        assert!(!words.is_empty(), "{head}");
+        let message = caller.reply().await.error(status);
+        assert!(!message.is_empty(), "{head}");
     }
 }

@@ -1,4 +1,4 @@
-//! What the page is told, and what it may do, by who looks at it.
+//! The web UI's feed and methods, depending on the caller's permissions.
 
 use lineside_certs::ApiKeyOrder;
 use lineside_gateway::{GatewayConfig, Order};
@@ -12,20 +12,20 @@ use tokio::{
 
 use crate::{
     gate::{Gate, config},
-    keys::Office,
+    keys::TestCa,
     line::PRESS,
-    socket::{Socket, Words},
+    socket::{Received, Socket},
     tasks,
 };
 
 const ADD: &str = r#"{"inputs":[{"name":"a","datatype":"FP32","shape":[1],"data":[1]},
     {"name":"b","datatype":"FP32","shape":[1],"data":[2]}]}"#;
 
-/// The news that come until some have this part.
-async fn news_with(socket: &mut Socket, part: &str) -> Value {
+/// Returns the next update that contains this section.
+async fn update_with(socket: &mut Socket, part: &str) -> Value {
     loop {
-        let Words::Text(news) = socket.hear().await else { panic!("no news") };
-        let result = &news["params"]["result"];
+        let Received::Text(update) = socket.receive().await else { panic!("no news") };
+        let result = &update["params"]["result"];
         if result[part].is_null() {
             continue;
         }
@@ -38,14 +38,14 @@ async fn a_page_sees_the_cluster_and_what_its_models_do() {
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
     socket.call("gateway.watch", &json!({})).await;
-    let first = news_with(&mut socket, "members").await;
+    let first = update_with(&mut socket, "members").await;
     assert_eq!(first["members"]["members"][0]["name"], "press");
     assert!(first["models"].as_array().unwrap().iter().any(|model| model["name"] == "add"));
     assert_eq!(first["may"], json!([]), "without a key a page changes nothing");
 
     assert_eq!(gate.caller().await.post("/v2/models/add/infer", ADD).await.status, 200);
     loop {
-        let activity = news_with(&mut socket, "activity").await["activity"]["models"].clone();
+        let activity = update_with(&mut socket, "activity").await["activity"]["models"].clone();
         if activity[0]["calls_now"] == 1 {
             assert_eq!((&activity[0]["name"], &activity[0]["calls"][59]), (&json!("add"), &json!(1)));
             break;
@@ -56,27 +56,27 @@ async fn a_page_sees_the_cluster_and_what_its_models_do() {
 #[tokio::test]
 async fn a_key_in_a_websockets_protocol_is_a_key() {
     let gate = Gate::with(GatewayConfig { keys: lineside_gateway::KeysMode::Required, ..config() });
-    let office = Office::new();
+    let ca = TestCa::new();
     let methods = vec!["models.*".to_owned(), "member.cordon".to_owned()];
-    let key = office.key(&ApiKeyOrder { methods, models: vec!["ec*".to_owned()], ..Office::order("panel") });
-    office.tell(&gate);
+    let key = ca.key(&ApiKeyOrder { methods, models: vec!["ec*".to_owned()], ..TestCa::order("panel") });
+    ca.publish_keys(&gate);
     let mut socket = Socket::open_as_page(&gate, &key).await;
     socket.call("gateway.watch", &json!({})).await;
-    let news = news_with(&mut socket, "models").await;
-    assert_eq!(news["may"], json!(["models.load", "models.unload", "member.cordon", "member.undrain"]));
-    assert!(news["members"].is_null(), "that is not for this key");
-    let names: Vec<_> = news["models"].as_array().unwrap().iter().map(|model| &model["name"]).collect();
+    let update = update_with(&mut socket, "models").await;
+    assert_eq!(update["may"], json!(["models.load", "models.unload", "member.cordon", "member.undrain"]));
+    assert!(update["members"].is_null(), "that is not for this key");
+    let names: Vec<_> = update["models"].as_array().unwrap().iter().map(|model| &model["name"]).collect();
     assert_eq!(names, ["echo"]);
 }
 
 #[tokio::test]
 async fn orders_need_a_key_that_names_them() {
     let gate = Gate::open();
-    let office = Office::new();
-    let all = office.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..Office::order("all") });
+    let ca = TestCa::new();
+    let all = ca.key(&ApiKeyOrder { methods: vec!["*".to_owned()], ..TestCa::order("all") });
     let drainer =
-        office.key(&ApiKeyOrder { methods: vec!["member.drain".to_owned()], ..Office::order("operator") });
-    office.tell(&gate);
+        ca.key(&ApiKeyOrder { methods: vec!["member.drain".to_owned()], ..TestCa::order("operator") });
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let call = |method: &str| {
         json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": {"node": PRESS}}).to_string()
@@ -84,9 +84,9 @@ async fn orders_need_a_key_that_names_them() {
     for key in [None, Some(&all)] {
         let header: Vec<_> = key.iter().map(|key| ("X-Api-Key", key.as_str())).collect();
         for method in ["member.cordon", "member.drain", "tokens.create"] {
-            let refused = caller.post_with("/rpc", &header, call(method)).await.json()["error"].clone();
-            assert_eq!(refused["data"]["name"], "PERMISSION_DENIED", "{method}: {refused}");
-            assert!(refused["message"].as_str().unwrap().contains(method), "{refused}");
+            let rejected = caller.post_with("/rpc", &header, call(method)).await.json()["error"].clone();
+            assert_eq!(rejected["data"]["name"], "PERMISSION_DENIED", "{method}: {rejected}");
+            assert!(rejected["message"].as_str().unwrap().contains(method), "{rejected}");
         }
     }
     assert!(gate.line.orders.lock().unwrap().is_empty());
@@ -106,7 +106,7 @@ async fn the_login_works_from_this_machine_alone() {
     let key = ("X-Api-Key", login.as_str());
     let made = caller.post_with("/rpc", &[key], &call).await.json();
     assert_eq!(made["result"]["line"], "lineside up --join node", "{made}");
-    // A proxy on this machine, that speaks for another one.
+    // A local proxy that forwards for another machine.
     let proxied = caller.post_with("/rpc", &[key, ("X-Forwarded-For", "10.0.0.7")], &call).await;
     assert_eq!(proxied.status, 401, "{}", proxied.text());
 }
@@ -140,8 +140,8 @@ async fn what_others_sent_is_seen_with_the_right_alone() {
 
     let list = caller.post("/rpc", call("requests.list", "")).await.json()["result"].clone();
     assert!(list["errors"][0]["code"].is_string() && list["errors"][0]["message"].is_null());
-    let refused = caller.post("/rpc", call("requests.get", "part-3")).await.json();
-    assert_eq!(refused["error"]["data"]["name"], "PERMISSION_DENIED");
+    let rejected = caller.post("/rpc", call("requests.get", "part-3")).await.json();
+    assert_eq!(rejected["error"]["data"]["name"], "PERMISSION_DENIED");
 }
 
 fn infer(id: &str) -> String {
@@ -155,19 +155,20 @@ async fn inferences_of_a_socket_and_of_a_batch_are_among_the_last_requests() {
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
     socket.call("gateway.watch", &json!({})).await;
-    assert!(news_with(&mut socket, "members").await["requests"].is_null(), "there were none");
-    socket.say(infer("part-1")).await;
-    let news = news_with(&mut socket, "requests").await["requests"].clone();
+    assert!(update_with(&mut socket, "members").await["requests"].is_null(), "there were none");
+    socket.send(infer("part-1")).await;
+    let update = update_with(&mut socket, "requests").await["requests"].clone();
     let mut caller = gate.caller().await;
     let batch = format!("[{},{}]", infer("part-2"), infer("part-3"));
     assert_eq!(caller.post_with("/rpc", &[("X-Request-Id", "shift")], batch).await.status, 200);
 
-    let list = json!({"jsonrpc": "2.0", "id": 1, "method": "requests.list", "params": {"after": news}});
+    let list = json!({"jsonrpc": "2.0", "id": 1, "method": "requests.list", "params": {"after": update}});
     let later = caller.post("/rpc", list.to_string()).await.json()["result"]["requests"].clone();
-    let mut told: Vec<_> = later.as_array().unwrap().iter().map(|one| (&one["id"], &one["route"])).collect();
-    told.sort_by_key(|(id, _)| id.to_string());
+    let mut listed: Vec<_> =
+        later.as_array().unwrap().iter().map(|one| (&one["id"], &one["route"])).collect();
+    listed.sort_by_key(|(id, _)| id.to_string());
     assert_eq!(
-        json!(told),
+        json!(listed),
         json!([["shift/part-2", "rpc"], ["shift/part-3", "rpc"]]),
         "and not part-1 again"
     );
@@ -196,7 +197,7 @@ async fn a_collector_is_told_of_each_hop() {
     let mut request = Vec::new();
     let has = |request: &[u8], part: &[u8]| request.windows(part.len()).any(|window| window == part);
     let span = u64::from_str_radix(passed_on.split('-').nth(2).unwrap(), 16).unwrap().to_be_bytes();
-    // The last hop that is told is the request itself.
+    // The last span exported is that of the request itself.
     while !(has(&request, b"request") && has(&request, b"lineside.request_id") && has(&request, &span)) {
         let read = timeout(PATIENCE, stream.read_buf(&mut request)).await.expect("all of it comes").unwrap();
         assert!(read > 0, "{}", String::from_utf8_lossy(&request));
@@ -212,7 +213,7 @@ async fn pages_that_are_gone_cost_nothing() {
     for _ in 0..3 {
         let mut socket = Socket::open(&gate).await;
         socket.call("gateway.watch", &json!({})).await;
-        news_with(&mut socket, "members").await;
+        update_with(&mut socket, "members").await;
     }
     eventually("no page is open", async || gate.metric("lineside_websockets").await == 0.0).await;
 }

@@ -1,4 +1,4 @@
-//! Web pages that somebody on the line's network has open, and what they can make the gateway do.
+//! Origin checks and CORS for web pages that are open on the line's network.
 
 use lineside_gateway::{GatewayConfig, KeysMode};
 
@@ -6,7 +6,7 @@ use crate::gate::{Gate, config};
 
 const CALL: &str = r#"{"jsonrpc":"2.0","id":1,"method":"infer","params":{}}"#;
 
-/// What a page can send without asking: plain text.
+/// Builds a plain text POST, which a page can send without a preflight.
 fn post(path: &str, host: &str, headers: &str) -> String {
     let length = CALL.len();
     format!(
@@ -31,13 +31,13 @@ async fn a_page_of_another_host_makes_nothing_run() {
         }
     }
     assert!(gate.line.calls.lock().unwrap().is_empty() && gate.line.changes.lock().unwrap().is_empty());
-    // It may look, and no browser shows it what it sees: there is no word of CORS in the answer.
+    // A GET is served, but without CORS headers the browser hides the response from the page.
     caller.write("GET /v2 HTTP/1.1\r\nHost: press:8080\r\nOrigin: http://evil.example\r\n\r\n").await;
     let reply = caller.reply().await;
     assert_eq!((reply.status, reply.header("access-control-allow-origin")), (200, None));
-    // Nor may it send what it must ask for.
-    let asks = "Origin: http://evil.example\r\nAccess-Control-Request-Method: POST\r\n";
-    caller.write(format!("OPTIONS /rpc HTTP/1.1\r\nHost: press:8080\r\n{asks}\r\n")).await;
+    // A preflight fails.
+    let preflight = "Origin: http://evil.example\r\nAccess-Control-Request-Method: POST\r\n";
+    caller.write(format!("OPTIONS /rpc HTTP/1.1\r\nHost: press:8080\r\n{preflight}\r\n")).await;
     let reply = caller.reply().await;
     assert_eq!((reply.status, reply.header("access-control-allow-origin")), (405, None));
 }
@@ -79,8 +79,9 @@ async fn a_listed_origin_gets_its_preflight_without_a_key_and_reads_every_respon
     let mut caller = gate.caller().await;
     let (origin, allows) = ("vscode-webview://1qdb4g0h", "access-control-allow-origin");
     let head = format!("HTTP/1.1\r\nHost: press:8080\r\nOrigin: {origin}\r\n");
-    let asks = "Access-Control-Request-Method: POST\r\nAccess-Control-Request-Headers: authorization,x-a\r\n";
-    caller.write(format!("OPTIONS /v1/chat/completions {head}{asks}\r\n")).await;
+    let preflight =
+        "Access-Control-Request-Method: POST\r\nAccess-Control-Request-Headers: authorization,x-a\r\n";
+    caller.write(format!("OPTIONS /v1/chat/completions {head}{preflight}\r\n")).await;
     let reply = caller.reply().await;
     assert_eq!((reply.status, reply.header(allows)), (204, Some(origin)));
     assert_eq!(reply.header("access-control-allow-headers"), Some("authorization,x-a"));

@@ -1,4 +1,4 @@
-//! Every path and every method with a key that does not allow it: whatever is added is refused here, or named as open.
+//! Calls every route and method with a key that does not allow it. A new one must be denied, or listed here as open.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,30 +10,28 @@ use crate::{
     caller::{Caller, Reply},
     discover::calls,
     gate::{Gate, config},
-    keys::Office,
+    keys::TestCa,
     line::Log,
     socket::Socket,
 };
 
-/// What is answered to whoever asks, with a key or without.
-const FOR_EVERYBODY: [&str; 8] =
-    ["live", "v2/health", "ready", "health", "metrics", "openapi.json", "docs", ""];
+/// The routes that need no key.
+const PUBLIC: [&str; 8] = ["live", "v2/health", "ready", "health", "metrics", "openapi.json", "docs", ""];
 
-/// What is answered to every key: the name and version of this software, and how much is logged. The last two say for
-/// each call whether it is allowed, see below.
+/// The routes that any key may use: server metadata, the log level, and JSON-RPC, which authorises each call.
 const FOR_EVERY_KEY: [(&str, &str); 4] =
     [("get", "v2"), ("get", "v2/logging"), ("post", "rpc"), ("get", "rpc/ws")];
 
 /// Takes a code in place of a key.
 const LOGIN: &str = "/v1/login";
 
-fn is_for_everybody(path: &str) -> bool {
+fn is_public(path: &str) -> bool {
     let path = path.trim_start_matches('/');
     let short = path.strip_suffix('z').unwrap_or(path);
-    path.starts_with("v2/health/") || path.starts_with("page/") || FOR_EVERYBODY.contains(&short)
+    path.starts_with("v2/health/") || path.starts_with("page/") || PUBLIC.contains(&short)
 }
 
-/// Every path of the document, with its verb. That these are all routes, a test beside the document says.
+/// Returns every GET and POST operation of the OpenAPI document. Another test checks that it lists all routes.
 async fn operations(gate: &Gate) -> Vec<(String, String)> {
     let document = gate.caller().await.get("/openapi.json").await.json();
     let mut all = Vec::new();
@@ -48,7 +46,7 @@ async fn operations(gate: &Gate) -> Vec<(String, String)> {
     all
 }
 
-async fn ask(gate: &Gate, verb: &str, path: &str, key: Option<&str>) -> Reply {
+async fn send(gate: &Gate, verb: &str, path: &str, key: Option<&str>) -> Reply {
     let body = match path {
         "/v1/embeddings" => json!({"model": "add", "input": "x"}),
         _ => json!({}),
@@ -67,33 +65,33 @@ async fn ask(gate: &Gate, verb: &str, path: &str, key: Option<&str>) -> Reply {
 }
 
 /// A key that allows this method alone.
-fn only(office: &Office, method: &str) -> String {
-    office.key(&ApiKeyOrder { methods: vec![method.to_owned()], ..Office::order(method) })
+fn only(ca: &TestCa, method: &str) -> String {
+    ca.key(&ApiKeyOrder { methods: vec![method.to_owned()], ..TestCa::order(method) })
 }
 
 #[tokio::test]
 async fn no_path_is_open_to_a_key_that_does_not_allow_it() {
     let gate = Gate::open();
-    let office = Office::new();
-    let logging = only(&office, "logging");
-    let infer = only(&office, "infer");
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let logging = only(&ca, "logging");
+    let infer = only(&ca, "infer");
+    ca.publish_keys(&gate);
     *gate.line.log.lock().unwrap() = Some(Arc::new(Log(Mutex::new("info".to_owned()))));
-    let mut refused = 0;
+    let mut rejected = 0;
     for (verb, path) in operations(&gate).await {
         let named = path.trim_start_matches('/');
-        if is_for_everybody(&path) || path == LOGIN || FOR_EVERY_KEY.contains(&(verb.as_str(), named)) {
+        if is_public(&path) || path == LOGIN || FOR_EVERY_KEY.contains(&(verb.as_str(), named)) {
             continue;
         }
         let key = if named == "v2/logging" { &infer } else { &logging };
-        let reply = ask(&gate, &verb, &path, Some(key)).await;
+        let reply = send(&gate, &verb, &path, Some(key)).await;
         assert_eq!(reply.status, 403, "{verb} {path}: {}", reply.text());
         let code = reply.json()["code"].as_str().map(str::to_owned);
-        // OpenAI's clients read another form.
+        // OpenAI's error format has no top-level code.
         assert!(code.is_none_or(|code| code == "PERMISSION_DENIED"), "{verb} {path}: {}", reply.text());
-        refused += 1;
+        rejected += 1;
     }
-    assert!(15 <= refused, "{refused} paths were tried");
+    assert!(15 <= rejected, "{rejected} paths were tried");
     assert!(gate.line.changes.lock().unwrap().is_empty() && gate.line.calls.lock().unwrap().is_empty());
 }
 
@@ -102,22 +100,21 @@ async fn where_keys_are_required_nothing_is_told_without_one_but_health_and_how_
     let gate = Gate::with(GatewayConfig { keys: KeysMode::Required, ..config() });
     let mut open = 0;
     for (verb, path) in operations(&gate).await {
-        let reply = ask(&gate, &verb, &path, None).await;
-        if is_for_everybody(&path) {
+        let reply = send(&gate, &verb, &path, None).await;
+        if is_public(&path) {
             assert_eq!(reply.status, 200, "{verb} {path}: {}", reply.text());
         } else if path == LOGIN {
             assert_eq!(reply.status, 400, "{}", reply.text());
         } else {
             assert_eq!(reply.status, 401, "{verb} {path}: {}", reply.text());
         }
-        open += usize::from(is_for_everybody(&path));
+        open += usize::from(is_public(&path));
     }
     assert!(8 <= open, "{open} paths were open");
-    // Nor is a key looked at there: a wrong one is in nobody's way.
-    assert_eq!(ask(&gate, "get", "/docs", Some("lsk_")).await.status, 200);
+    // Public routes ignore an invalid key.
+    assert_eq!(send(&gate, "get", "/docs", Some("lsk_")).await.status, 200);
 }
 
-/// Whether an answer is the refusal of a caller that may not.
 fn is_denied(answer: &Value) -> bool {
     answer["error"]["data"]["name"] == "PERMISSION_DENIED"
 }
@@ -125,9 +122,9 @@ fn is_denied(answer: &Value) -> bool {
 #[tokio::test]
 async fn no_method_is_open_to_a_key_that_does_not_allow_it_however_it_comes() {
     let gate = Gate::open();
-    let office = Office::new();
-    let key = only(&office, "logging");
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = only(&ca, "logging");
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     let mut socket = Socket::open_with_key(&gate, &key).await;
     let call = |(at, (method, params)): (usize, &(&str, Value))| json!({"jsonrpc": "2.0", "method": method, "params": params, "id": at});
@@ -137,28 +134,27 @@ async fn no_method_is_open_to_a_key_that_does_not_allow_it_however_it_comes() {
     let header = [("X-Api-Key", key.as_str())];
     let together = caller.post_with("/rpc", &header, json!(batch).to_string()).await.json();
     for (at, (method, params)) in calls.iter().enumerate() {
-        let for_everybody =
+        let is_open =
             ["health", "rpc.discover", "gateway.watch", "auth.whoami", "auth.logout"].contains(method);
         let alone = call((at, &(*method, params.clone())));
         let alone = caller.post_with("/rpc", &header, alone.to_string()).await.json();
         let in_batch = together.as_array().unwrap().iter().find(|answer| answer["id"] == at).unwrap();
         let over_socket = socket.call(method, params).await;
-        // Only a connection that stays can be told of changes.
+        // Subscriptions need a persistent connection.
         let is_elsewhere = ["cluster.watch", "jobs.subscribe"].contains(method);
-        assert_eq!(is_denied(&alone), !for_everybody && !is_elsewhere, "{method}: {alone}");
-        assert_eq!(is_denied(in_batch), !for_everybody && !is_elsewhere, "{method}: {in_batch}");
-        assert_eq!(is_denied(&over_socket), !for_everybody, "{method}: {over_socket}");
+        assert_eq!(is_denied(&alone), !is_open && !is_elsewhere, "{method}: {alone}");
+        assert_eq!(is_denied(in_batch), !is_open && !is_elsewhere, "{method}: {in_batch}");
+        assert_eq!(is_denied(&over_socket), !is_open, "{method}: {over_socket}");
     }
 }
 
 #[tokio::test]
 async fn lists_have_no_model_that_the_key_may_not_use() {
     let gate = Gate::open();
-    let office = Office::new();
+    let ca = TestCa::new();
     let methods = ["models.list", "models.statistics"].map(str::to_owned).to_vec();
-    let key =
-        office.key(&ApiKeyOrder { models: vec!["ec*".to_owned()], methods, ..Office::order("press-7") });
-    office.tell(&gate);
+    let key = ca.key(&ApiKeyOrder { models: vec!["ec*".to_owned()], methods, ..TestCa::order("press-7") });
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     for method in ["models.list", "models.statistics"] {
         let call = json!({"jsonrpc": "2.0", "method": method, "id": 1}).to_string();
@@ -172,7 +168,7 @@ async fn lists_have_no_model_that_the_key_may_not_use() {
     }
     for (verb, path) in [("get", "/v1/models"), ("post", "/v2/repository/index"), ("get", "/v2/models/stats")]
     {
-        let text = ask(&gate, verb, path, Some(&key)).await.text();
+        let text = send(&gate, verb, path, Some(&key)).await.text();
         assert!(text.contains("\"echo\"") && !text.contains("\"add\""), "{path}: {text}");
     }
 }

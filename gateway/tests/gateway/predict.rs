@@ -1,4 +1,4 @@
-//! Images in, labels or one word out.
+//! `/predict` with images, which returns labels or only the verdict.
 
 use lineside_wire::{Parameter, Task};
 use serde_json::json;
@@ -8,7 +8,7 @@ use crate::{caller::Caller, line::PRESS, tasks};
 const JPEG: &[u8] = b"\xff\xd8\xff\xe0 made up";
 const PNG: &[u8] = b"\x89PNG\r\n\x1a\n made up";
 
-/// A form as clients write it.
+/// Builds a multipart form.
 fn form(parts: &[(&str, Option<&str>, &[u8])]) -> Vec<u8> {
     let mut body = Vec::new();
     for (name, file, bytes) in parts {
@@ -24,7 +24,7 @@ fn form(parts: &[(&str, Option<&str>, &[u8])]) -> Vec<u8> {
 
 const FORM: (&str, &str) = ("Content-Type", "multipart/form-data; boundary=line17");
 
-async fn sent(caller: &mut Caller, path: &str, body: &[u8]) -> crate::caller::Reply {
+async fn post_form(caller: &mut Caller, path: &str, body: &[u8]) -> crate::caller::Reply {
     caller.post_with(path, &[FORM], body).await
 }
 
@@ -32,7 +32,7 @@ async fn sent(caller: &mut Caller, path: &str, body: &[u8]) -> crate::caller::Re
 async fn an_engineer_with_curl_and_an_image_gets_one_word() {
     let gate = tasks::gate();
     let mut caller = gate.caller().await;
-    // What curl says of a body with --data-binary.
+    // The headers that curl sends with `--data-binary`.
     let curl = [("Content-Type", "application/x-www-form-urlencoded"), ("Accept", "*/*")];
     let reply = caller.post_with("/v2/models/surface/predict?verdict", &curl, JPEG).await;
     assert_eq!((reply.status, reply.text().as_str()), (200, "NOK\n"));
@@ -40,8 +40,8 @@ async fn an_engineer_with_curl_and_an_image_gets_one_word() {
     assert_eq!(reply.header("x-lineside-node"), Some(PRESS.to_string().as_str()));
     let plain = [("Accept", "text/plain")];
     assert_eq!(caller.post_with("/v2/models/surface/predict", &plain, JPEG).await.text(), "NOK\n");
-    let words = caller.post_with("/v2/models/depth/predict", &plain, JPEG).await.error(400);
-    assert!(words.contains("gives no verdict") && words.contains("model.toml"), "{words}");
+    let message = caller.post_with("/v2/models/depth/predict", &plain, JPEG).await.error(400);
+    assert!(message.contains("gives no verdict") && message.contains("model.toml"), "{message}");
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn an_image_is_answered_with_all_that_the_model_says_and_which_model_it_wa
             "labels": [{"label": "scratch", "index": image.len(), "score": 0.91}], "verdict": "NOK",
         });
         assert_eq!((reply.status, reply.json()), (200, expected), "{media}");
-        // As the node wrote it.
+        // The node's JSON is passed through verbatim.
         assert!(reply.text().contains("0.910"), "{}", reply.text());
     }
     assert_eq!(caller.post("/v2/models/surface/versions/1/predict/", JPEG).await.status, 200);
@@ -72,7 +72,7 @@ async fn a_form_brings_an_image_and_what_to_do_with_it() {
     let mut caller = gate.caller().await;
     let parts: &[_] =
         &[("top_k", None, &b"3"[..]), ("image", Some("a.jpg"), JPEG), ("threshold", None, b"0.25")];
-    let reply = sent(&mut caller, "/v2/models/surface/predict", &form(parts)).await;
+    let reply = post_form(&mut caller, "/v2/models/surface/predict", &form(parts)).await;
     assert_eq!(reply.json()["labels"][0]["index"], JPEG.len());
     let parameters = gate.line.last_call().0.params.parameters;
     assert_eq!(parameters.get("top_k"), Some(&Parameter::Integer(3)));
@@ -80,7 +80,7 @@ async fn a_form_brings_an_image_and_what_to_do_with_it() {
     // By the name of the part, or as the only file.
     for parts in [&[("file", None, PNG)][..], &[("picture", Some("a.png"), PNG)]] {
         let path = "/v2/models/surface/predict?top_k=2&explain";
-        assert_eq!(sent(&mut caller, path, &form(parts)).await.status, 200);
+        assert_eq!(post_form(&mut caller, path, &form(parts)).await.status, 200);
         assert_eq!(gate.line.last_call().0.params.parameters.get("top_k"), Some(&Parameter::Integer(2)));
     }
 }
@@ -95,7 +95,7 @@ async fn a_large_image_is_not_copied_on_its_way() {
         let headers: &[_] = if is_form { &[FORM] } else { &[] };
         assert_eq!(caller.post_with("/v2/models/surface/predict", headers, &body).await.status, 200);
         let (_, chunks) = gate.line.last_call();
-        // Led by its length: in one piece where the body is the image, which a node in this process then need not join.
+        // For a raw body, the length prefix and the image are one chunk, so an in-process node need not join them.
         let lengths: Vec<_> = chunks.iter().map(|chunk| chunk.len()).collect();
         assert_eq!(lengths, if is_form { vec![4, image.len()] } else { vec![4 + image.len()] });
         assert_eq!(
@@ -115,20 +115,23 @@ async fn what_is_no_image_is_refused_with_what_to_send() {
     assert!(caller.post(path, "GIF89a").await.error(415).contains("JPEG, PNG, BMP or TIFF"));
     assert!(caller.post(path, "").await.error(400).contains("no image"));
     let text = form(&[("top_k", None, b"3")]);
-    assert!(sent(&mut caller, path, &text).await.error(400).contains("no part with a file"));
+    assert!(post_form(&mut caller, path, &text).await.error(400).contains("no part with a file"));
     let two = form(&[("image", Some("a"), JPEG), ("file", Some("b"), JPEG)]);
-    assert!(sent(&mut caller, path, &two).await.error(400).contains("two files"));
+    assert!(post_form(&mut caller, path, &two).await.error(400).contains("two files"));
     let typo = form(&[("image", Some("a"), JPEG), ("treshold", None, b"0.5")]);
-    assert!(sent(&mut caller, path, &typo).await.error(400).contains("treshold"));
+    assert!(post_form(&mut caller, path, &typo).await.error(400).contains("treshold"));
     let whole = form(&[("image", Some("a"), JPEG)]);
     assert!(
-        sent(&mut caller, path, &whole[..whole.len() - 6]).await.error(400).contains("ends within a part")
+        post_form(&mut caller, path, &whole[..whole.len() - 6])
+            .await
+            .error(400)
+            .contains("ends within a part")
     );
     let broken = [("Content-Type", "multipart/form-data")];
     assert!(caller.post_with(path, &broken, &whole).await.error(400).contains("boundary"));
     let twice = form(&[("image", Some("a"), JPEG), ("top_k", None, b"3")]);
     let path = "/v2/models/surface/predict?top_k=3";
-    assert!(sent(&mut caller, path, &twice).await.error(400).contains("twice"));
+    assert!(post_form(&mut caller, path, &twice).await.error(400).contains("twice"));
     assert!(caller.post("/v2/models/surface/predict?top_k=0", JPEG).await.error(400).contains("top_k"));
     assert!(gate.line.calls.lock().unwrap().is_empty(), "none of it reached a node");
 }
@@ -137,8 +140,8 @@ async fn what_is_no_image_is_refused_with_what_to_send() {
 async fn a_model_that_takes_no_images_names_its_own_route() {
     let gate = tasks::gate();
     let mut caller = gate.caller().await;
-    let words = caller.post("/v2/models/texts/predict", JPEG).await.error(400);
-    assert!(words.contains("[predict]") && words.contains("POST /v1/embeddings"), "{words}");
+    let message = caller.post("/v2/models/texts/predict", JPEG).await.error(400);
+    assert!(message.contains("[predict]") && message.contains("POST /v1/embeddings"), "{message}");
     assert!(
         caller
             .post("/v2/models/weld/predict", JPEG)

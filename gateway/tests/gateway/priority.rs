@@ -56,7 +56,7 @@ async fn no_parameter_or_header_marks_a_call() {
     let reply = caller.post_with("/rpc", &headers, call.to_string()).await.json();
     assert!(reply["result"].is_object() && !was_marked(&gate.line), "{reply}");
 
-    // HTTP itself has no header with the mark's zero byte.
+    // An HTTP header cannot contain the mark's zero byte.
     assert!(http::HeaderValue::from_str(CallContext::LINE).is_err());
 }
 
@@ -80,7 +80,7 @@ async fn a_model_of_line_models_is_marked_and_enters_a_full_gateway() {
     eventually("the gateway is full", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
     assert!(!was_marked(&gate.line));
 
-    // More than the reserve holds at once: each gives its permit back.
+    // More requests than the reserve has permits, which shows that each one is released.
     for _ in 0..20 {
         assert_eq!(second.post(ECHO, REQUEST).await.status, 200);
     }

@@ -1,4 +1,4 @@
-//! A proxy before the gateway.
+//! The gateway behind a reverse proxy.
 
 use lineside_gateway::GatewayConfig;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::{
     caller::{Caller, Reply},
     gate::{Gate, config},
-    jobs::{location, take_without_running},
+    jobs::{accept_without_running, location},
 };
 
 const PREFIX: (&str, &str) = ("X-Forwarded-Prefix", "/lineside");
@@ -19,7 +19,7 @@ async fn get_under_prefix(proxy: &mut Caller, path: &str) -> Reply {
 #[tokio::test]
 async fn the_urls_of_a_job_have_the_prefix_of_each_request() {
     let gate = Gate::open();
-    let _home = take_without_running(&gate);
+    let _home = accept_without_running(&gate);
     let mut proxy = gate.caller().await;
     let body =
         json!({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}).to_string();
@@ -29,17 +29,18 @@ async fn the_urls_of_a_job_have_the_prefix_of_each_request() {
     assert!(rejected.error(400).contains(PREFIX.0));
 
     let mut proxy = gate.caller().await;
-    let taken = proxy.post_with("/v2/models/echo/infer", &[later, PREFIX], &body).await;
-    let url = location(&taken);
+    let accepted = proxy.post_with("/v2/models/echo/infer", &[later, PREFIX], &body).await;
+    let url = location(&accepted);
     let path = url.strip_prefix("/lineside").unwrap();
-    assert_eq!(taken.json()["urls"]["cancel"], format!("{url}/cancel"));
+    assert_eq!(accepted.json()["urls"]["cancel"], format!("{url}/cancel"));
     for path in [path.to_owned(), format!("{path}/output")] {
         assert_eq!(get_under_prefix(&mut proxy, &path).await.json()["urls"]["get"], url, "{path}");
     }
     let list = get_under_prefix(&mut proxy, "/v1/predictions").await.json();
     assert_eq!(list["results"].as_array().unwrap().len(), 1, "the rejected request is no job");
     assert_eq!(list["results"][0]["urls"]["get"], url);
-    let call = json!({"jsonrpc": "2.0", "id": 1, "method": "jobs.get", "params": {"id": taken.json()["id"]}});
+    let call =
+        json!({"jsonrpc": "2.0", "id": 1, "method": "jobs.get", "params": {"id": accepted.json()["id"]}});
     assert_eq!(
         proxy.post_with("/rpc", &[PREFIX], call.to_string()).await.json()["result"]["urls"]["get"],
         url
@@ -79,7 +80,7 @@ async fn behind_a_trusted_proxy_each_client_has_its_own_quota() {
         assert_eq!(proxy.reply().await.status, 200);
         proxy.write(from("192.0.2.2")).await;
         assert_eq!(proxy.reply().await.status, second);
-        // What a client claims of itself stands before what the proxy says of it.
+        // The client's forged address precedes the one that the proxy appends.
         proxy.write(from("198.51.100.9, 192.0.2.1")).await;
         assert_eq!(proxy.reply().await.status, 429);
     }

@@ -1,4 +1,4 @@
-//! Models that are brought in by HTTP.
+//! Model uploads over HTTP.
 
 use lineside_gateway::{GatewayConfig, ModelControl};
 
@@ -8,7 +8,7 @@ use crate::gate::{Gate, config};
 async fn a_models_file_is_taken_whole_however_long_it_is() {
     let gate =
         Gate::with(GatewayConfig { model_control: ModelControl::Open, body_bytes_max: 1 << 20, ..config() });
-    // Longer than any other body may be.
+    // This exceeds the limit for other bodies.
     let length = 3 << 20;
     let mut caller = gate.caller().await;
     let head =
@@ -16,7 +16,7 @@ async fn a_models_file_is_taken_whole_however_long_it_is() {
     caller.write([head.into_bytes(), vec![7; length]].concat()).await;
     let reply = caller.reply().await;
     assert_eq!(reply.status, 201, "{}", reply.text());
-    let told = reply.json();
-    assert_eq!((&told["name"], &told["version"]), (&"paint".into(), &"1".into()));
-    assert_eq!(told["manifest"], format!("{length:064x}"));
+    let pushed = reply.json();
+    assert_eq!((&pushed["name"], &pushed["version"]), (&"paint".into(), &"1".into()));
+    assert_eq!(pushed["manifest"], format!("{length:064x}"));
 }

@@ -1,4 +1,4 @@
-//! The same gateway over QUIC: real certificates, two meshes, the same limits.
+//! The gateway's methods and limits over QUIC, with real certificates and two meshes.
 
 use std::sync::atomic::Ordering;
 
@@ -21,7 +21,11 @@ use crate::{
 };
 
 impl TestCluster {
-    async fn ask<P: Serialize, T: serde::de::DeserializeOwned>(&self, method: &'static str, params: P) -> T {
+    async fn query<P: Serialize, T: serde::de::DeserializeOwned>(
+        &self,
+        method: &'static str,
+        params: P,
+    ) -> T {
         let reply = self.call(Outbound::new(method, params)).await.unwrap();
         decode_part(&reply.result).unwrap()
     }
@@ -56,7 +60,7 @@ async fn a_peer_runs_models_and_asks_for_the_cluster_over_quic() {
     assert_eq!(outputs, [numbers("sum", &[4.0, 6.0])]);
     let report = reply.report.unwrap();
     assert_eq!((report.node, report.attempts), (PRESS, 2));
-    // Each input lies at its place in the one payload that came.
+    // The payload is forwarded as one chunk, with each input at its aligned offset.
     let (_, chunks) = cluster.line.last_call();
     let payload: Bytes = chunks.concat().into();
     assert_eq!((payload.len(), chunks.len()), (72, 1));
@@ -66,11 +70,11 @@ async fn a_peer_runs_models_and_asks_for_the_cluster_over_quic() {
     assert_eq!(reply.payload.len(), 1 << 20);
 
     let nothing = Parameters::new();
-    assert_eq!(cluster.ask::<_, ModelsResult>(method::MODELS_LIST, &nothing).await.models.len(), 4);
-    assert_eq!(cluster.ask::<_, MembersResult>(method::CLUSTER_MEMBERS, &nothing).await.members.len(), 3);
-    assert!(cluster.ask::<_, Health>(method::HEALTH, &nothing).await.ready);
+    assert_eq!(cluster.query::<_, ModelsResult>(method::MODELS_LIST, &nothing).await.models.len(), 4);
+    assert_eq!(cluster.query::<_, MembersResult>(method::CLUSTER_MEMBERS, &nothing).await.members.len(), 3);
+    assert!(cluster.query::<_, Health>(method::HEALTH, &nothing).await.ready);
     let params = ModelParams { model: "add".parse().unwrap(), version: None };
-    assert_eq!(cluster.ask::<_, ModelInfo>(method::MODELS_GET, params).await.version.0, 2);
+    assert_eq!(cluster.query::<_, ModelInfo>(method::MODELS_GET, params).await.version.0, 2);
     cluster.client.shutdown().await;
     cluster.gateway.shutdown().await;
 }
@@ -79,13 +83,13 @@ async fn a_peer_runs_models_and_asks_for_the_cluster_over_quic() {
 async fn models_are_changed_and_counted_by_the_same_methods_and_who_may_is_told_by_the_certificate() {
     let cluster = TestCluster::with(config(), Role::Admin);
     let params = ChangeParams { model: "add".parse().unwrap(), version: None, nodes: Vec::new() };
-    let loaded: ChangeResult = cluster.ask(method::MODELS_LOAD, &params).await;
+    let loaded: ChangeResult = cluster.query(method::MODELS_LOAD, &params).await;
     assert_eq!((loaded.models.len(), loaded.nodes[0].node, loaded.nodes[0].done), (2, PRESS, true));
-    let counted: StatisticsResult = cluster.ask(method::MODELS_STATISTICS, Parameters::new()).await;
+    let counted: StatisticsResult = cluster.query(method::MODELS_STATISTICS, Parameters::new()).await;
     assert_eq!(counted.models.len(), 3);
-    assert_eq!(cluster.ask::<_, ClusterStatus>(method::CLUSTER_STATUS, Parameters::new()).await.models, 4);
+    assert_eq!(cluster.query::<_, ClusterStatus>(method::CLUSTER_STATUS, Parameters::new()).await.models, 4);
     cluster.fails(Outbound::new(method::MODELS_LOAD, "no params"), FaultCode::InvalidParams).await;
-    // The member itself serves what is streamed; the document is JSON's.
+    // The member serves subscriptions, not the gateway.
     cluster.fails(Outbound::new(method::CLUSTER_WATCH, Parameters::new()), FaultCode::MethodNotFound).await;
 
     let cluster = TestCluster::new(config());
@@ -101,9 +105,9 @@ async fn wrong_calls_are_faults_with_the_same_names_as_over_http() {
     assert_eq!(cluster.fault(infer("lost", &[])).await, FaultCode::Lost);
     assert_eq!(cluster.fault(infer("add", &[])).await, FaultCode::InvalidParams);
     for (length, found) in [(128, None), (129, Some(FaultCode::InvalidParams))] {
-        let mut drawn = infer("echo", &[]);
-        drawn.context.affinity = Some("x".repeat(length));
-        let fault = cluster.call(drawn).await.err().map(|failure| match failure {
+        let mut outbound = infer("echo", &[]);
+        outbound.context.affinity = Some("x".repeat(length));
+        let fault = cluster.call(outbound).await.err().map(|failure| match failure {
             CallFailure::Fault { fault, .. } => fault.code,
             other => panic!("{other}"),
         });
@@ -163,6 +167,6 @@ async fn a_gateway_that_leaves_sends_its_peers_elsewhere() {
     let cluster = TestCluster::new(config());
     cluster.shared.leave();
     assert_eq!(cluster.fault(infer("echo", &[])).await, FaultCode::Draining);
-    let health: Health = cluster.ask(method::HEALTH, Parameters::new()).await;
+    let health: Health = cluster.query(method::HEALTH, Parameters::new()).await;
     assert_eq!(health.reason.as_deref(), Some("this gateway is shutting down"));
 }

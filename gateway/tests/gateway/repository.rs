@@ -11,7 +11,7 @@ use crate::{
     line::Log,
 };
 
-/// A gateway where everybody may change models.
+/// A gateway at which any caller may change models.
 fn open() -> Gate {
     Gate::with(GatewayConfig { model_control: ModelControl::Open, ..config() })
 }
@@ -37,13 +37,13 @@ async fn the_index_has_a_row_for_each_version_with_its_state() {
         let reply = caller.post("/v2/repository/index", body).await;
         assert_eq!((reply.status, reply.json()), (200, json!(rows)), "{body}");
     }
-    // Whatever a client calls the one repository that there is.
+    // There is only one repository, and any name refers to it.
     assert_eq!(caller.post("/v2/repository/main/index/", "").await.json(), json!(all));
     for (body, expected) in
         [("[]", "expected an object"), (r#"{"ready":1}"#, "expected a boolean"), ("{", "EOF")]
     {
-        let words = caller.post("/v2/repository/index", body).await.error(400);
-        assert!(words.contains(expected), "{body}: {words}");
+        let message = caller.post("/v2/repository/index", body).await.error(400);
+        assert!(message.contains(expected), "{body}: {message}");
     }
     caller.get("/v2/repository/index").await.error(405);
 }
@@ -73,7 +73,7 @@ async fn a_load_reaches_every_node_and_tells_what_each_did() {
     let kinds: Vec<_> = changes.iter().map(|(change, ..)| *change).collect();
     assert_eq!(kinds, [[Change::Load; 5].as_slice(), &[Change::Unload; 2]].concat());
     assert!(changes.iter().all(|(_, params, _)| params.model.as_str() == "add" && params.nodes.is_empty()));
-    // Loading takes long: it has all the time that there is, unless the client says less.
+    // Loading is slow, so it gets `deadline_max` unless the client sets a shorter timeout.
     let now = tokio::time::Instant::now();
     assert!(now + config().deadline_max - PATIENCE < changes[0].2);
     caller.post_with(load, &[("X-Request-Timeout-Ms", "5000")], "").await;
@@ -86,16 +86,16 @@ async fn a_load_that_failed_on_a_node_is_an_error_that_names_it() {
     let gate = open();
     let mut caller = gate.caller().await;
     let reply = caller.post("/v2/repository/models/torn/load", "").await;
-    let words = reply.error(400);
-    assert_eq!(words, "failed to load 'torn' on 1 of 2 nodes: press: the file is damaged");
+    let message = reply.error(400);
+    assert_eq!(message, "failed to load 'torn' on 1 of 2 nodes: press: the file is damaged");
     let body = reply.json();
     assert_eq!(
         (body["code"].as_str(), body["nodes"].as_array().map(Vec::len)),
         (Some("CHANGE_FAILED"), Some(2))
     );
     for path in ["paint", "..%2f..%2fetc", "%ff"] {
-        let words = caller.post(&format!("/v2/repository/models/{path}/unload"), "").await.error(404);
-        assert!(words.starts_with("Request for unknown model"), "{path}: {words}");
+        let message = caller.post(&format!("/v2/repository/models/{path}/unload"), "").await.error(404);
+        assert!(message.starts_with("Request for unknown model"), "{path}: {message}");
     }
     assert_eq!(caller.get("/livez").await.status, 200);
 }
@@ -116,8 +116,8 @@ async fn what_a_load_cannot_do_is_refused_before_any_node_is_asked() {
         ("unload", r#"{"parameters":{"unload_dependents":1}}"#, "true or false"),
         ("unload", r#"{"parameters":{"config":"{}"}}"#, "not known"),
     ] {
-        let words = caller.post(&format!("/v2/repository/models/add/{action}"), body).await.error(400);
-        assert!(words.contains(expected), "{action} {body}: {words}");
+        let message = caller.post(&format!("/v2/repository/models/add/{action}"), body).await.error(400);
+        assert!(message.contains(expected), "{action} {body}: {message}");
     }
     assert!(gate.line.changes.lock().unwrap().is_empty());
 }
@@ -178,8 +178,8 @@ async fn the_log_is_shown_and_changed_in_triton_s_settings() {
         ("[]", "expected an object"),
         ("{", "EOF"),
     ] {
-        let words = caller.post("/v2/logging", body).await.error(400);
-        assert!(words.contains(expected), "{body}: {words}");
+        let message = caller.post("/v2/logging", body).await.error(400);
+        assert!(message.contains(expected), "{body}: {message}");
     }
     *log.0.lock().unwrap() = "info,broken=1".to_owned();
     assert!(caller.post("/v2/logging", r#"{"log_info":true}"#).await.error(400).contains("no directive"));

@@ -1,9 +1,9 @@
-//! What the clients of Cohere, Jina and TEI find here.
+//! The reranking APIs of Cohere, Jina and TEI.
 
 use lineside_certs::ApiKeyOrder;
 use serde_json::{Value, json};
 
-use crate::{keys::Office, tasks};
+use crate::{keys::TestCa, tasks};
 
 const TEI: &str = r#"{"query":"heat","texts":["lid","bearing"],"return_text":true}"#;
 
@@ -44,14 +44,17 @@ async fn tei_gets_the_only_reranker_that_its_key_may_use() {
 
     gate.line.further.lock().unwrap().push(tasks::with_section("second", "rerank"));
     let reply = caller.post("/rerank", TEI).await;
-    let words = reply.error(400);
-    assert!(words.contains("?model=") && words.contains("ranker") && words.contains("second"), "{words}");
+    let message = reply.error(400);
+    assert!(
+        message.contains("?model=") && message.contains("ranker") && message.contains("second"),
+        "{message}"
+    );
     assert_eq!(reply.json()["error_type"], "Validation");
     assert_eq!(caller.post("/rerank?model=ranker", TEI).await.json(), expected);
 
-    let office = Office::new();
-    let key = office.key(&ApiKeyOrder { models: vec!["second".to_owned()], ..Office::order("search") });
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&ApiKeyOrder { models: vec!["second".to_owned()], ..TestCa::order("search") });
+    ca.publish_keys(&gate);
     let header = [("X-Api-Key", key.as_str())];
     assert_eq!(caller.post_with("/rerank", &header, TEI).await.status, 200);
     assert_eq!(gate.line.last_call().0.params.model.as_str(), "second");
@@ -61,8 +64,8 @@ async fn tei_gets_the_only_reranker_that_its_key_may_use() {
 #[tokio::test]
 async fn a_model_of_another_kind_names_its_own_route() {
     let gate = tasks::gate();
-    let words = gate.caller().await.post("/rerank?model=notes", TEI).await.error(400);
-    assert!(words.contains("[rerank]") && words.contains("POST /v2/models/notes/predict"), "{words}");
+    let message = gate.caller().await.post("/rerank?model=notes", TEI).await.error(400);
+    assert!(message.contains("[rerank]") && message.contains("POST /v2/models/notes/predict"), "{message}");
 }
 
 #[tokio::test]

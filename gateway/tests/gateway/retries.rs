@@ -1,4 +1,4 @@
-//! Every 429 tells the truth: on each protocol, a lone client that waits as it is told is served.
+//! Retry delays are accurate: on each protocol, a lone client that waits for the advertised delay is served.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -17,9 +17,9 @@ use crate::{
     caller::Reply,
     gate::{Gate, config},
     grpc::client::{Client, raw},
-    keys::Office,
+    keys::TestCa,
     mesh::{TestCluster, infer},
-    socket::{Socket, Words},
+    socket::{Received, Socket},
 };
 
 const ECHO: &str = "/v2/models/echo/infer";
@@ -44,7 +44,7 @@ struct Size {
     entries: usize,
 }
 
-/// Sends one request. Returns the wait that it is told, or `None` if all of it is served.
+/// Sends one request. Returns the advertised retry delay, or `None` if it was fully served.
 async fn send(gate: &Gate, socket: Option<&mut Socket>, protocol: Protocol, size: Size) -> Option<Duration> {
     let padded = |body: &Value| format!("{body}{}", " ".repeat(size.bytes));
     let texts = vec!["a"; size.texts];
@@ -59,8 +59,8 @@ async fn send(gate: &Gate, socket: Option<&mut Socket>, protocol: Protocol, size
         Protocol::JsonRpc => ("/rpc", calls),
         Protocol::WebSocket => {
             let socket = socket.unwrap();
-            socket.say(padded(&calls)).await;
-            let Words::Text(responses) = socket.hear().await else { panic!("the socket has ended") };
+            socket.send(padded(&calls)).await;
+            let Received::Text(responses) = socket.receive().await else { panic!("the socket has ended") };
             return wait_of_calls(&responses);
         }
         Protocol::Grpc => {
@@ -106,7 +106,7 @@ fn wait_of_status(status: &Status) -> Duration {
     seconds(status.metadata().get("retry-after").unwrap().to_str().unwrap())
 }
 
-/// The shortest wait that a JSON-RPC response or a batch of them names.
+/// Returns the shortest retry delay in a JSON-RPC response or batch.
 fn wait_of_calls(responses: &Value) -> Option<Duration> {
     let responses = responses.as_array().map_or(std::slice::from_ref(responses), Vec::as_slice);
     let errors = responses.iter().filter_map(|response| response.get("error"));
@@ -121,7 +121,7 @@ fn wait_of_calls(responses: &Value) -> Option<Duration> {
 async fn a_lone_client_that_waits_as_told_is_served_under_every_limit() {
     use Protocol::{Embeddings, Grpc, GrpcStream, Infer, JsonRpc, Rerank, WebSocket};
     for protocol in [Infer, Embeddings, Rerank, JsonRpc, WebSocket, Grpc, GrpcStream] {
-        // The bits of the seed are the limits that are set. No wait comes near a WebSocket's limit of silence.
+        // The seed's bits select the limits. No delay comes near the WebSocket idle timeout.
         for seed in 1..8_u64 {
             let mut rng = StdRng::seed_from_u64(seed);
             let gate = Gate::paused(GatewayConfig {
@@ -154,7 +154,7 @@ async fn a_lone_client_that_waits_as_told_is_served_under_every_limit() {
     }
 }
 
-/// QUIC needs the real clock. A slow machine only waits longer than it is told.
+/// QUIC needs the real clock. A slow machine only waits longer than required.
 #[tokio::test]
 async fn a_peer_that_waits_as_told_is_served_and_its_probes_are_free() {
     for limits in [
@@ -202,9 +202,9 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
         let trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
         let limits =
             GatewayConfig { rate_per_second: 1, burst: 1, cluster_limits, trusted_proxies, ..config() };
-        let (gate, office) = (Gate::paused(limits), Office::new());
-        let key = office.key(&Office::order("press"));
-        office.tell(&gate);
+        let (gate, ca) = (Gate::paused(limits), TestCa::new());
+        let key = ca.key(&TestCa::order("press"));
+        ca.publish_keys(&gate);
         let mut proxy = gate.caller().await;
         for (first, second, key, status) in [
             ("192.0.2.1", "192.0.2.2", "placeholder", 200),
@@ -223,9 +223,9 @@ async fn machines_share_a_quota_only_by_a_valid_key() {
 #[tokio::test]
 async fn a_key_that_may_not_run_a_model_uses_none_of_its_quota() {
     let gate = Gate::paused(GatewayConfig { model_rate_per_second: 1, ..config() });
-    let office = Office::new();
-    let key = office.key(&ApiKeyOrder { models: vec!["add".to_owned()], ..Office::order("weld") });
-    office.tell(&gate);
+    let ca = TestCa::new();
+    let key = ca.key(&ApiKeyOrder { models: vec!["add".to_owned()], ..TestCa::order("weld") });
+    ca.publish_keys(&gate);
     let mut caller = gate.caller().await;
     assert_eq!(caller.post_with(ECHO, &[("X-Api-Key", &key)], REQUEST).await.status, 403);
     assert_eq!(caller.post(ECHO, REQUEST).await.status, 200);

@@ -25,11 +25,11 @@ use crate::{
     discover::calls,
     gate::{Gate, config},
     jobs,
-    keys::Office,
+    keys::TestCa,
     language::talk,
     line::Line,
-    manage::{MadeUp, RECORD},
-    socket::{Socket, Words},
+    manage::{FakeBackend, RECORD},
+    socket::{Received, Socket},
     tasks,
 };
 
@@ -136,7 +136,7 @@ impl Telemetry for NamingCluster {}
 
 impl Administration for NamingCluster {
     fn management(&self) -> Option<&dyn Management> {
-        Some(&MadeUp(FOREIGN))
+        Some(&FakeBackend(FOREIGN))
     }
 }
 
@@ -152,7 +152,7 @@ struct TestGateway {
     foreign_job: String,
     _serving: JoinSet<Result<(), GatewayError>>,
     _jobs: tempfile::TempDir,
-    _records: Arc<MadeUp>,
+    _records: Arc<FakeBackend>,
 }
 
 impl TestGateway {
@@ -180,20 +180,20 @@ impl TestGateway {
         (gate.address, gate.shared, gate.services) = (server.address(), shared, services);
         let mut serving = JoinSet::new();
         serving.spawn(server.serve(gate.shutdown.clone()));
-        let jobs = jobs::take_without_running(&gate);
+        let jobs = jobs::accept_without_running(&gate);
 
-        let records = MadeUp(FOREIGN).records_at(&gate);
+        let records = FakeBackend(FOREIGN).records_at(&gate);
 
-        let office = Office::new();
+        let ca = TestCa::new();
         let methods = "* repository.push requests.get member.cordon member.undrain member.drain tokens.create \
                        upstreams.check records records.correct keys.manage jobs.all stations.manage";
         let key = |name, models: &[&str]| {
             let models = models.iter().map(ToString::to_string).collect();
             let methods = methods.split(' ').map(str::to_owned).collect();
-            office.key(&ApiKeyOrder { models, methods, ..Office::order(name) })
+            ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(name) })
         };
         let (scoped, unscoped) = (key("paint-shop", &["own-*"]), key("operator", &["*"]));
-        office.tell(&gate);
+        ca.publish_keys(&gate);
 
         let mut caller = gate.caller().await;
         let headers = [("X-Api-Key", unscoped.as_str()), ("X-Request-Id", FOREIGN_REQUEST)];
@@ -234,14 +234,14 @@ impl TestGateway {
         let mut socket = Socket::open_with_key(&self.gate, key).await;
         let mut response = socket.call(method, params).await;
         if ["cluster.watch", "gateway.watch"].contains(&method) {
-            let Words::Text(news) = socket.hear().await else { panic!("{method} sends no update") };
-            response["update"] = news["params"]["result"].clone();
+            let Received::Text(update) = socket.receive().await else { panic!("{method} sends no update") };
+            response["update"] = update["params"]["result"].clone();
         }
         response
     }
 }
 
-/// The body for a route, with this model where it has a place for one.
+/// Returns the body for a route, naming `model` if the body has such a field.
 fn body(route: &str, model: Option<&str>) -> Vec<u8> {
     let mut body = match route.replace("/versions/{version}", "").replace("/{repository}", "").as_str() {
         "POST /v2/models/{model}/predict" | "PUT /v2/repository/models/{model}" => return IMAGE.to_vec(),
@@ -262,9 +262,9 @@ fn body(route: &str, model: Option<&str>) -> Vec<u8> {
         "POST /api/show" => json!({}),
         other => {
             let is_covered = WITHOUT_MODEL_IN_BODY.lines().any(|line| {
-                let mut words = line.split_whitespace();
-                let verb = words.next().unwrap_or_default();
-                words.any(|path| other == format!("{verb} {path}"))
+                let mut tokens = line.split_whitespace();
+                let verb = tokens.next().unwrap_or_default();
+                tokens.any(|path| other == format!("{verb} {path}"))
             });
             assert!(
                 is_covered,

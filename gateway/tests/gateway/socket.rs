@@ -1,4 +1,4 @@
-//! JSON-RPC over WebSocket, with a client that frames its words by the library and its handshake by hand.
+//! JSON-RPC over WebSocket. The client uses tungstenite for framing, and writes its handshake by hand.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -20,18 +20,18 @@ use tokio_tungstenite::{
 
 use crate::gate::{Gate, config};
 
-/// A client.
+/// A WebSocket client.
 pub(crate) struct Socket {
     stream: WebSocketStream<TcpStream>,
-    asked: u64,
+    last_id: u64,
 }
 
-/// What a client hears.
+/// An event that the client receives.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Words {
+pub(crate) enum Received {
     Text(Value),
     Close(u16, String),
-    /// The connection is over.
+    /// The connection has closed.
     End,
 }
 
@@ -49,12 +49,12 @@ impl Socket {
         Self::open_with(gate, "", 1 << 20).await.0
     }
 
-    /// One that shows this key.
+    /// Connects with an API key in a header.
     pub(crate) async fn open_with_key(gate: &Gate, key: &str) -> Self {
         Self::open_with(gate, &format!("X-Api-Key: {key}\r\n"), 1 << 20).await.0
     }
 
-    /// One that shows this key as a page does, which can set no headers.
+    /// Connects with an API key in the subprotocol, like a web page, which cannot set headers.
     pub(crate) async fn open_as_page(gate: &Gate, key: &str) -> Self {
         let offered = format!("Sec-WebSocket-Protocol: jsonrpc-2.0, lineside-key.{key}\r\n");
         let (socket, answer) = Self::open_with(gate, &offered, 1 << 20).await;
@@ -62,10 +62,10 @@ impl Socket {
         socket
     }
 
-    /// One that takes in little of what it does not read, and sends these headers; with the head of the answer.
-    async fn open_with(gate: &Gate, headers: &str, takes: u32) -> (Self, String) {
+    /// Connects with extra headers and the given receive buffer size. Also returns the response head.
+    async fn open_with(gate: &Gate, headers: &str, buffer_bytes: u32) -> (Self, String) {
         let socket = TcpSocket::new_v4().unwrap();
-        socket.set_recv_buffer_size(takes).unwrap();
+        socket.set_recv_buffer_size(buffer_bytes).unwrap();
         let mut stream = socket.connect(gate.address).await.unwrap();
         stream.write_all(head(headers).as_bytes()).await.unwrap();
         let mut answer = Vec::new();
@@ -76,51 +76,51 @@ impl Socket {
         let answer = String::from_utf8(answer).unwrap();
         assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
         (
-            Self { stream: WebSocketStream::from_raw_socket(stream, Role::Client, None).await, asked: 0 },
+            Self { stream: WebSocketStream::from_raw_socket(stream, Role::Client, None).await, last_id: 0 },
             answer,
         )
     }
 
-    pub(crate) async fn say(&mut self, text: impl Into<String>) {
+    pub(crate) async fn send(&mut self, text: impl Into<String>) {
         let message = Message::text(text.into());
         timeout(PATIENCE, self.stream.send(message)).await.expect("the gateway reads").unwrap();
     }
 
-    async fn say_json(&mut self, value: &Value) {
-        self.say(value.to_string()).await;
+    async fn send_json(&mut self, value: &Value) {
+        self.send(value.to_string()).await;
     }
 
-    pub(crate) async fn hear(&mut self) -> Words {
+    pub(crate) async fn receive(&mut self) -> Received {
         loop {
             match timeout(PATIENCE, self.stream.next()).await.expect("something is said") {
-                Some(Ok(Message::Text(text))) => return Words::Text(serde_json::from_str(&text).unwrap()),
-                // Without a code it answers our own.
+                Some(Ok(Message::Text(text))) => return Received::Text(serde_json::from_str(&text).unwrap()),
+                // A close frame without a code is the reply to the client's own.
                 Some(Ok(Message::Close(frame))) => {
                     let (code, reason) = frame
                         .map_or_else(Default::default, |frame| (frame.code.into(), frame.reason.to_string()));
-                    return Words::Close(code, reason);
+                    return Received::Close(code, reason);
                 }
                 Some(Ok(_)) => {}
-                Some(Err(_)) | None => return Words::End,
+                Some(Err(_)) | None => return Received::End,
             }
         }
     }
 
-    async fn hear_json(&mut self) -> Value {
-        match self.hear().await {
-            Words::Text(value) => value,
+    async fn receive_json(&mut self) -> Value {
+        match self.receive().await {
+            Received::Text(value) => value,
             other => panic!("no text but {other:?}"),
         }
     }
 
-    /// Calls, and waits for the one answer.
+    /// Calls a method, and waits for its response.
     pub(crate) async fn call(&mut self, method: &str, params: &Value) -> Value {
-        self.asked += 1;
-        let id = self.asked;
-        self.say_json(&call(method, params, &json!(id))).await;
+        self.last_id += 1;
+        let id = self.last_id;
+        self.send_json(&call(method, params, &json!(id))).await;
         loop {
-            let answer = self.hear_json().await;
-            // News of an earlier call may come in between.
+            let answer = self.receive_json().await;
+            // Skip the updates of earlier subscriptions.
             if answer["method"] != "$/subscription" {
                 assert_eq!(answer["id"], id, "{answer}");
                 return answer;
@@ -128,14 +128,14 @@ impl Socket {
         }
     }
 
-    /// Waits for the end, and gives how it was announced.
-    async fn ends(&mut self) -> Option<(u16, String)> {
+    /// Waits for the connection to close, and returns the code and reason of the close frame.
+    async fn closed(&mut self) -> Option<(u16, String)> {
         let mut last = None;
         loop {
-            match self.hear().await {
-                Words::Text(_) => {}
-                Words::Close(code, reason) => last = Some((code, reason)),
-                Words::End => return last,
+            match self.receive().await {
+                Received::Text(_) => {}
+                Received::Close(code, reason) => last = Some((code, reason)),
+                Received::End => return last,
             }
         }
     }
@@ -172,15 +172,15 @@ async fn a_socket_is_opened_as_the_standard_says_and_serves_every_form_of_messag
     assert!(!head.contains("content-length"), "{head}");
 
     assert_eq!(socket.call("health", &json!({})).await["result"]["ready"], true);
-    socket.say_json(&infer("add", &json!("a"))).await;
-    let answer = socket.hear_json().await;
+    socket.send_json(&infer("add", &json!("a"))).await;
+    let answer = socket.receive_json().await;
     assert_eq!((&answer["id"], &answer["result"]["outputs"][0]["data"]), (&json!("a"), &json!([4.0])));
     let message = Message::binary(infer("paint", &json!(1.5)).to_string());
     socket.stream.send(message).await.unwrap();
-    let answer = socket.hear_json().await;
+    let answer = socket.receive_json().await;
     assert_eq!((&answer["id"], &answer["error"]["code"]), (&json!(1.5), &json!(-32002)));
-    socket.say_json(&json!([infer("add", &json!(1)), infer("busy", &json!(2)), 7])).await;
-    let answers = socket.hear_json().await;
+    socket.send_json(&json!([infer("add", &json!(1)), infer("busy", &json!(2)), 7])).await;
+    let answers = socket.receive_json().await;
     assert_eq!(answers[0]["result"]["outputs"][0]["data"], json!([4.0]));
     let wait = answers[1]["error"]["data"]["retry_after_ms"].as_u64().unwrap();
     assert!((1_200..=1_800).contains(&wait), "spread by up to a half: {wait}");
@@ -189,7 +189,7 @@ async fn a_socket_is_opened_as_the_standard_says_and_serves_every_form_of_messag
     assert!(gate.metric("lineside_websocket_messages_total").await == 4.0);
 
     socket.stream.close(None).await.unwrap();
-    assert_eq!(socket.ends().await, Some((0, String::new())));
+    assert_eq!(socket.closed().await, Some((0, String::new())));
     eventually("no socket is open", async || gate.metric("lineside_websockets").await == 0.0).await;
 }
 
@@ -217,21 +217,21 @@ async fn what_asks_for_no_socket_is_told_in_json_and_its_connection_goes_on() {
 async fn calls_overtake_each_other_and_one_can_be_taken_back() {
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
-    socket.say_json(&infer("slow", &json!("s\u{e4}ge"))).await;
-    socket.say_json(&json!([infer("slow", &json!(7)), infer("add", &json!(8))])).await;
+    socket.send_json(&infer("slow", &json!("s\u{e4}ge"))).await;
+    socket.send_json(&json!([infer("slow", &json!(7)), infer("add", &json!(8))])).await;
     assert_eq!(socket.call("health", &json!({})).await["result"]["live"], true);
     eventually("both wait", async || gate.line.waiting.load(Ordering::SeqCst) == 2).await;
 
-    // An id that is not in use, and then one in another spelling.
-    socket.say_json(&notification("$/cancelRequest", &json!({"id": "7"}))).await;
-    socket.say(r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":"s\u00e4ge"}}"#).await;
-    let answer = socket.hear_json().await;
+    // An unused id, and then a used one with different JSON escapes.
+    socket.send_json(&notification("$/cancelRequest", &json!({"id": "7"}))).await;
+    socket.send(r#"{"jsonrpc":"2.0","method":"$/cancelRequest","params":{"id":"s\u00e4ge"}}"#).await;
+    let answer = socket.receive_json().await;
     assert_eq!((&answer["id"], &answer["error"]["data"]["name"]), (&json!("s\u{e4}ge"), &json!("CANCELLED")));
     eventually("its node is free", async || gate.line.dropped.load(Ordering::SeqCst) == 1).await;
-    // Of a batch, one entry can be taken back; asked for with an id, that is answered too.
+    // A single entry of a batch can be cancelled. A cancellation with an id gets its own response.
     let answer = socket.call("$/cancelRequest", &json!({"id": 7})).await;
     assert!(answer["result"].is_object() || answer.is_array(), "{answer}");
-    let answers = socket.hear_json().await;
+    let answers = socket.receive_json().await;
     assert_eq!((&answers[0]["id"], &answers[0]["error"]["code"]), (&json!(7), &json!(-32007)));
     assert_eq!(answers[1]["result"]["outputs"][0]["data"], json!([4.0]));
 }
@@ -241,7 +241,7 @@ async fn a_client_that_goes_takes_its_calls_with_it() {
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
     for id in 0..3 {
-        socket.say_json(&infer("slow", &json!(id))).await;
+        socket.send_json(&infer("slow", &json!(id))).await;
     }
     eventually("all wait", async || gate.line.waiting.load(Ordering::SeqCst) == 3).await;
     drop(socket);
@@ -255,17 +255,17 @@ async fn a_connection_has_so_many_calls_at_a_time_and_no_more_is_read_until_one_
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
     for id in 0..100 {
-        socket.say_json(&infer("slow", &json!(id))).await;
+        socket.send_json(&infer("slow", &json!(id))).await;
     }
     eventually("as many as may", async || gate.line.waiting.load(Ordering::SeqCst) == 64).await;
     gate.line.go.add_permits(1);
-    assert!(socket.hear_json().await["result"].is_object());
-    // A call is noted before it waits.
+    assert!(socket.receive_json().await["result"].is_object());
+    // A call is recorded before it blocks.
     eventually("one more", async || gate.line.calls.lock().unwrap().len() == 65).await;
     eventually("it waits too", async || gate.line.waiting.load(Ordering::SeqCst) == 64).await;
     gate.line.go.add_permits(99);
     for _ in 1..100 {
-        assert!(socket.hear_json().await["result"].is_object());
+        assert!(socket.receive_json().await["result"].is_object());
     }
 }
 
@@ -278,9 +278,9 @@ async fn a_call_ends_at_its_own_time() {
     params["traceparent"] = json!("00-0AF7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
     let answer = socket.call("infer", &params).await;
     assert_eq!(answer["error"]["data"]["name"], "DEADLINE_EXCEEDED_RUNNING");
-    let (made, _) = gate.line.last_call();
+    let (forwarded, _) = gate.line.last_call();
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    assert_eq!(made.context.traceparent.as_deref(), Some(trace));
+    assert_eq!(forwarded.context.traceparent.as_deref(), Some(trace));
     params.as_object_mut().unwrap().remove("timeout_ms");
     params["parameters"] = json!({"timeout": 30_000});
     assert_eq!(socket.call("infer", &params).await["error"]["data"]["name"], "DEADLINE_EXCEEDED_RUNNING");
@@ -296,15 +296,15 @@ async fn a_streamed_result_comes_as_numbered_items_and_an_end() {
     let mut socket = Socket::open(&gate).await;
     let mut streamed = infer("add", &json!("s"));
     streamed["params"]["stream"] = json!(true);
-    socket.say_json(&streamed).await;
-    let item = socket.hear_json().await;
+    socket.send_json(&streamed).await;
+    let item = socket.receive_json().await;
     assert_eq!((&item["method"], item.get("id")), (&json!("$/item"), None));
     assert_eq!((&item["params"]["id"], &item["params"]["number"]), (&json!("s"), &json!(0)));
     assert_eq!(item["params"]["item"]["outputs"][0]["data"], json!([4.0]));
-    assert_eq!(socket.hear_json().await, json!({"jsonrpc": "2.0", "result": {"items": 1}, "id": "s"}));
+    assert_eq!(socket.receive_json().await, json!({"jsonrpc": "2.0", "result": {"items": 1}, "id": "s"}));
     streamed["params"]["model"] = json!("busy");
-    socket.say_json(&streamed).await;
-    assert_eq!(socket.hear_json().await["error"]["data"]["name"], "BUSY");
+    socket.send_json(&streamed).await;
+    assert_eq!(socket.receive_json().await["error"]["data"]["name"], "BUSY");
     let over_http = gate.caller().await.post("/rpc", streamed.to_string()).await.json();
     assert!(over_http["error"]["message"].as_str().unwrap().contains("/rpc/ws"), "{over_http}");
 }
@@ -315,43 +315,43 @@ async fn a_watcher_hears_the_members_at_once_and_the_newest_state_after_changes(
     let mut socket = Socket::open(&gate).await;
     let name = socket.call("cluster.watch", &json!({})).await["result"]["subscription"].clone();
     assert!(name.is_string());
-    let news = async |socket: &mut Socket| {
-        let news = socket.hear_json().await;
-        assert_eq!((&news["method"], news.get("id")), (&json!("$/subscription"), None));
-        assert_eq!(news["params"]["subscription"], name);
+    let update = async |socket: &mut Socket| {
+        let update = socket.receive_json().await;
+        assert_eq!((&update["method"], update.get("id")), (&json!("$/subscription"), None));
+        assert_eq!(update["params"]["subscription"], name);
         (
-            news["params"]["seq"].as_u64().unwrap(),
-            news["params"]["result"]["members"][0]["seen_ms_ago"].as_u64().unwrap(),
+            update["params"]["seq"].as_u64().unwrap(),
+            update["params"]["result"]["members"][0]["seen_ms_ago"].as_u64().unwrap(),
         )
     };
-    assert_eq!(news(&mut socket).await, (0, 5));
-    // More changes than anybody reads: only the last one is sure to come, and numbers have no gaps.
+    assert_eq!(update(&mut socket).await, (0, 5));
+    // A burst of changes is coalesced: only the last is guaranteed, and sequence numbers have no gaps.
     for ms_ago in 100..=200 {
-        gate.line.heard(ms_ago);
+        gate.line.set_seen(ms_ago);
     }
     let mut last = (0, 5);
     while last.1 != 200 {
-        let next = news(&mut socket).await;
+        let next = update(&mut socket).await;
         assert_eq!(next.0, last.0 + 1);
         last = next;
     }
     assert!(last.0 < 10, "{} lists for one burst", last.0);
 
     assert_eq!(socket.call("$/unsubscribe", &json!({"subscription": name})).await["result"], json!({}));
-    gate.line.heard(300);
-    // What is asked last is answered last: nothing came between.
+    gate.line.set_seen(300);
+    // The connection still serves calls after unsubscribing.
     assert_eq!(socket.call("health", &json!({})).await["result"]["live"], true);
     assert_eq!(socket.call("$/unsubscribe", &json!({"subscription": name})).await["error"]["code"], -32602);
     for _ in 0..8 {
-        assert!(socket.call_and_first_news().await["result"].is_object());
+        assert!(socket.subscribe().await["result"].is_object());
     }
     assert_eq!(socket.call("cluster.watch", &json!({})).await["error"]["data"]["name"], "LIMIT_EXCEEDED");
 }
 
 impl Socket {
-    async fn call_and_first_news(&mut self) -> Value {
+    async fn subscribe(&mut self) -> Value {
         let answer = self.call("cluster.watch", &json!({})).await;
-        assert_eq!(self.hear_json().await["params"]["seq"], 0);
+        assert_eq!(self.receive_json().await["params"]["seq"], 0);
         answer
     }
 }
@@ -359,15 +359,15 @@ impl Socket {
 #[tokio::test]
 async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
     let gate = Gate::paused(GatewayConfig { rate_per_second: 1, burst: 4, ..config() });
-    // Opening costs one.
+    // The handshake counts as one request.
     let mut socket = Socket::open(&gate).await;
     let health = |id: i32| call("health", &json!({}), &json!(id));
-    socket.say_json(&json!([health(1), health(2), health(3), health(4), health(5)])).await;
-    let answers = socket.hear_json().await;
-    let refused: Vec<_> =
+    socket.send_json(&json!([health(1), health(2), health(3), health(4), health(5)])).await;
+    let answers = socket.receive_json().await;
+    let rejected: Vec<_> =
         answers.as_array().unwrap().iter().filter(|answer| answer.get("error").is_some()).collect();
-    assert!((1..=2).contains(&refused.len()), "{answers}");
-    for refusal in refused {
+    assert!((1..=2).contains(&rejected.len()), "{answers}");
+    for refusal in rejected {
         assert_eq!(refusal["error"]["data"]["name"], "RATE_LIMITED");
         assert!(0 < refusal["error"]["data"]["retry_after_ms"].as_u64().unwrap());
     }
@@ -377,13 +377,13 @@ async fn each_call_is_charged_and_one_too_many_says_when_to_come_again() {
 async fn a_message_that_is_too_long_or_broken_ends_the_socket_with_the_reason() {
     let gate = Gate::paused(GatewayConfig { body_bytes_max: 10_000, bodies_bytes_max: 100_000, ..config() });
     let mut socket = Socket::open(&gate).await;
-    socket.say("x".repeat(9_000)).await;
-    assert_eq!(socket.hear_json().await["error"]["code"], -32700);
-    socket.say("x".repeat(10_001)).await;
-    let (code, reason) = socket.ends().await.expect("a reason");
+    socket.send("x".repeat(9_000)).await;
+    assert_eq!(socket.receive_json().await["error"]["code"], -32700);
+    socket.send("x".repeat(10_001)).await;
+    let (code, reason) = socket.closed().await.expect("a reason");
     assert_eq!((code, reason.contains("body_bytes_max")), (1009, true), "{reason}");
 
-    // Many short pieces of one long message.
+    // One long message in many short fragments.
     let mut socket = Socket::open(&gate).await;
     let piece = |code, last| {
         use tokio_tungstenite::tungstenite::protocol::frame::{
@@ -396,9 +396,9 @@ async fn a_message_that_is_too_long_or_broken_ends_the_socket_with_the_reason() 
     for number in 0..11 {
         drop(socket.stream.send(piece(number == 0, false)).await);
     }
-    assert_eq!(socket.ends().await.map(|(code, _)| code), Some(1009));
+    assert_eq!(socket.closed().await.map(|(code, _)| code), Some(1009));
 
-    // Unmasked: a client may not.
+    // Client frames must be masked.
     let (socket, _) = Socket::open_with(&gate, "", 1 << 20).await;
     let mut raw = socket.stream.into_inner();
     raw.write_all(&[0x81, 2, b'{', b'}']).await.unwrap();
@@ -412,7 +412,7 @@ async fn a_message_that_is_too_long_or_broken_ends_the_socket_with_the_reason() 
 async fn unfinished_messages_share_the_room_of_all_bodies() {
     let gate = Gate::with(GatewayConfig { body_bytes_max: 50_000, bodies_bytes_max: 50_000, ..config() });
     let mut held = Vec::new();
-    // Each holds back the end of its message; together they are more than there is room for.
+    // Each client withholds the end of its message. Together they exceed the memory budget.
     for _ in 0..4 {
         let mut raw = Socket::open(&gate).await.stream.into_inner();
         let length = 40_000_u16.to_be_bytes();
@@ -434,8 +434,8 @@ async fn unfinished_messages_share_the_room_of_all_bodies() {
     drop(held);
     eventually("there is room again", async || {
         let mut socket = Socket::open(&gate).await;
-        socket.say("x".repeat(40_000)).await;
-        matches!(socket.hear().await, Words::Text(_))
+        socket.send("x".repeat(40_000)).await;
+        matches!(socket.receive().await, Received::Text(_))
     })
     .await;
 }
@@ -455,10 +455,11 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
     };
     let key = authority.create_key(&order, now).unwrap();
     let gate = Gate::open();
-    let tell = || gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
-    tell();
+    let publish_keys =
+        || gate.shared.auth.set_keys(Trust::own(&authority.trust().unwrap()).unwrap().keys().to_vec());
+    publish_keys();
     let (mut socket, _) = Socket::open_with(&gate, &format!("X-Api-Key: {key}\r\n"), 1 << 20).await;
-    socket.call_and_first_news().await;
+    socket.subscribe().await;
     let params = infer("add", &json!(0))["params"].clone();
     assert!(socket.call("infer", &params).await["result"].is_object());
     let other = infer("echo", &json!(0))["params"].clone();
@@ -467,13 +468,13 @@ async fn a_socket_may_no_more_than_its_key_may_now() {
     }
 
     authority.revoke_key(key.id(), now).unwrap().unwrap();
-    tell();
+    publish_keys();
     let answer = socket.call("infer", &params).await;
     assert_eq!(answer["error"]["data"]["name"], "PERMISSION_DENIED", "{answer}");
-    gate.line.heard(7);
-    let news = socket.hear_json().await;
-    assert_eq!(news["params"]["error"]["data"]["name"], "PERMISSION_DENIED", "{news}");
-    assert_eq!(news["params"]["seq"], 1);
+    gate.line.set_seen(7);
+    let update = socket.receive_json().await;
+    assert_eq!(update["params"]["error"]["data"]["name"], "PERMISSION_DENIED", "{update}");
+    assert_eq!(update["params"]["seq"], 1);
 }
 
 #[tokio::test]
@@ -507,19 +508,19 @@ async fn who_does_not_read_is_cut_and_holds_up_nobody() {
 async fn a_gateway_that_leaves_answers_what_runs_and_says_goodbye() {
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
-    socket.call_and_first_news().await;
-    socket.say_json(&infer("slow", &json!(1))).await;
+    socket.subscribe().await;
+    socket.send_json(&infer("slow", &json!(1))).await;
     eventually("it waits", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
     let mut idle = Socket::open(&gate).await;
     gate.shutdown.cancel();
     assert_eq!(
-        idle.hear().await,
-        Words::Close(1001, "this gateway is shutting down: connect to another".to_owned())
+        idle.receive().await,
+        Received::Close(1001, "this gateway is shutting down: connect to another".to_owned())
     );
-    assert_eq!(idle.hear().await, Words::End);
+    assert_eq!(idle.receive().await, Received::End);
     gate.line.go.add_permits(1);
-    assert_eq!(socket.hear_json().await["id"], 1);
-    assert_eq!(socket.ends().await.map(|(code, _)| code), Some(1001));
+    assert_eq!(socket.receive_json().await["id"], 1);
+    assert_eq!(socket.closed().await.map(|(code, _)| code), Some(1001));
     gate.closed().await.unwrap();
 }
 
@@ -527,10 +528,10 @@ async fn a_gateway_that_leaves_answers_what_runs_and_says_goodbye() {
 async fn a_gateway_that_leaves_waits_for_no_call_longer_than_it_may() {
     let gate = Gate::paused(GatewayConfig { drain_max: Duration::from_millis(1_200), ..config() });
     let mut socket = Socket::open(&gate).await;
-    socket.say_json(&infer("stuck", &json!(1))).await;
+    socket.send_json(&infer("stuck", &json!(1))).await;
     eventually("it runs", async || gate.line.calls.lock().unwrap().len() == 1).await;
     gate.shutdown.cancel();
-    assert_eq!(gate.ticking(socket.ends()).await.map(|(code, _)| code), Some(1001));
+    assert_eq!(gate.ticking(socket.closed()).await.map(|(code, _)| code), Some(1001));
     gate.closed().await.unwrap();
 }
 
@@ -539,8 +540,8 @@ async fn a_defect_ends_its_own_socket_and_no_other() {
     let gate = Gate::open();
     let mut broken = Socket::open(&gate).await;
     let mut other = Socket::open(&gate).await;
-    broken.say_json(&infer("panics", &json!(1))).await;
-    assert_eq!(broken.ends().await.map(|(code, _)| code), Some(1011));
+    broken.send_json(&infer("panics", &json!(1))).await;
+    assert_eq!(broken.closed().await.map(|(code, _)| code), Some(1011));
     assert_eq!(other.call("health", &json!({})).await["result"]["live"], true);
     assert_eq!(gate.metric("lineside_http_in_flight").await, 0.0);
 }

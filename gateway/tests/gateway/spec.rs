@@ -1,11 +1,11 @@
-//! The exchanges of section 7 of the JSON-RPC 2.0 specification whose outcome no method decides, at the real gateway: over
-//! HTTP and over WebSocket. All fifteen are with the core, in `gateway/rpc/src/jsonrpc/spec.rs`.
+//! The method-independent exchanges in section 7 of the JSON-RPC 2.0 specification, over HTTP and WebSocket.
+//! `gateway/rpc/src/jsonrpc/spec.rs` tests all fifteen without a server.
 
 use serde_json::{Value, json};
 
 use crate::{
     gate::Gate,
-    socket::{Socket, Words},
+    socket::{Received, Socket},
 };
 
 fn invalid() -> Value {
@@ -16,7 +16,7 @@ fn unparsable() -> Value {
     json!({"jsonrpc": "2.0", "error": {"code": -32700}, "id": null})
 }
 
-/// What is sent, and what comes back; nothing for what is not answered.
+/// Returns each request with its expected response, if any.
 fn exchanges() -> Vec<(&'static str, Option<Value>)> {
     vec![
         // A notification of a method that does not exist, and a call of it.
@@ -47,8 +47,8 @@ fn exchanges() -> Vec<(&'static str, Option<Value>)> {
     ]
 }
 
-/// Leaves of each error what the specification fixes.
-fn fixed(mut answer: Value) -> Value {
+/// Reduces each error to its code, since the specification leaves the rest open.
+fn normalise(mut answer: Value) -> Value {
     let fix = |response: &mut Value| {
         if let Some(error) = response.get_mut("error") {
             *error = json!({"code": error["code"]});
@@ -68,7 +68,7 @@ async fn the_exchanges_that_need_no_method_go_as_the_specification_says_over_htt
     for (sent, expected) in exchanges() {
         let reply = caller.post("/rpc", sent).await;
         match expected {
-            Some(expected) => assert_eq!((reply.status, fixed(reply.json())), (200, expected), "{sent}"),
+            Some(expected) => assert_eq!((reply.status, normalise(reply.json())), (200, expected), "{sent}"),
             None => assert_eq!((reply.status, reply.text().as_str()), (204, ""), "{sent}"),
         }
     }
@@ -79,15 +79,15 @@ async fn the_exchanges_that_need_no_method_go_as_the_specification_says_over_a_s
     let gate = Gate::open();
     let mut socket = Socket::open(&gate).await;
     for (sent, expected) in exchanges() {
-        socket.say(sent).await;
-        // What is answered in any case, so that what is not answered shows.
+        socket.send(sent).await;
+        // A follow-up call reveals that the request got no response.
         let ping = r#"{"jsonrpc":"2.0","method":"health","id":"after"}"#;
         if expected.is_none() {
-            socket.say(ping).await;
+            socket.send(ping).await;
         }
-        let Words::Text(answer) = socket.hear().await else { panic!("no answer to {sent}") };
+        let Received::Text(answer) = socket.receive().await else { panic!("no answer to {sent}") };
         match expected {
-            Some(expected) => assert_eq!(fixed(answer), expected, "{sent}"),
+            Some(expected) => assert_eq!(normalise(answer), expected, "{sent}"),
             None => assert_eq!(answer["id"], "after", "{sent}"),
         }
     }

@@ -1,4 +1,4 @@
-//! Who sees and triggers which station, and how a trigger fails.
+//! Station permissions and redaction, and the failures of a trigger.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::{gate::Gate, keys::Office};
+use crate::{gate::Gate, keys::TestCa};
 
 /// The address of the camera and the PLC.
 const ADDRESS: &str = "10.0.0.9";
 
-/// One station, `press`, with the model `add`. A part that is called like a fault fails with it.
+/// One station, `press`, with the model `add`. A trigger whose part number is a fault's name fails with that fault.
 pub(crate) struct Press;
 
 impl Press {
-    /// The gateway serves it until the result is dropped.
+    /// Installs the backend, which the gateway serves until the result is dropped.
     pub(crate) fn at(gate: &Gate) -> Arc<Self> {
         let press = Arc::new(Self);
         gate.services.set_stations(&press);
@@ -105,7 +105,7 @@ async fn call(gate: &Gate, headers: &[(&str, &str)], method: &str, params: Value
 
 #[tokio::test]
 async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses() {
-    let (gate, office) = (Gate::open(), Office::new());
+    let (gate, ca) = (Gate::open(), TestCa::new());
     let _press = Press::at(&gate);
     for (model, method, sees_station, sees_address) in [
         ("add", "cluster.members", true, true),
@@ -116,10 +116,10 @@ async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses()
         let order = ApiKeyOrder {
             models: vec![model.to_owned()],
             methods,
-            ..Office::order(&format!("{model}-{method}"))
+            ..TestCa::order(&format!("{model}-{method}"))
         };
-        let key = office.key(&order);
-        office.tell(&gate);
+        let key = ca.key(&order);
+        ca.publish_keys(&gate);
         let headers = [("X-Api-Key", key.as_str())];
         let list = call(&gate, &headers, "stations.list", json!({})).await;
         let by_rpc = call(&gate, &headers, "stations.trigger", json!({"station": "press"})).await;
@@ -137,7 +137,7 @@ async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses()
 
 #[tokio::test]
 async fn an_operator_switches_and_only_an_engineer_forces() {
-    let (gate, office) = (Gate::open(), Office::new());
+    let (gate, ca) = (Gate::open(), TestCa::new());
     let _press = Press::at(&gate);
     for (number, (model, methods, body, status)) in [
         ("*", "infer", "", 403),
@@ -151,8 +151,8 @@ async fn an_operator_switches_and_only_an_engineer_forces() {
     .enumerate()
     {
         let (models, methods) = (vec![model.to_owned()], methods.split(' ').map(str::to_owned).collect());
-        let key = office.key(&ApiKeyOrder { models, methods, ..Office::order(&format!("key-{number}")) });
-        office.tell(&gate);
+        let key = ca.key(&ApiKeyOrder { models, methods, ..TestCa::order(&format!("key-{number}")) });
+        ca.publish_keys(&gate);
         let headers = [("X-Api-Key", key.as_str())];
         let reply = gate.caller().await.post_with("/v1/stations/press/switch", &headers, body).await;
         assert_eq!((reply.status, reply.text().contains(ADDRESS)), (status, false), "{number}");
@@ -224,16 +224,16 @@ async fn a_part_number_comes_from_the_body_the_query_or_else_the_header() {
 
 #[tokio::test]
 async fn the_live_image_needs_the_right_to_the_stations_records() {
-    let (gate, office) = (Gate::open(), Office::new());
+    let (gate, ca) = (Gate::open(), TestCa::new());
     let _press = Press::at(&gate);
     let get = async |model: &str, method: &str, query: &str| {
         let (models, methods) = (vec![model.to_owned()], vec![method.to_owned()]);
-        let key = office.key(&ApiKeyOrder {
+        let key = ca.key(&ApiKeyOrder {
             models,
             methods,
-            ..Office::order(&format!("{model}{}{}", method.len(), query.len()))
+            ..TestCa::order(&format!("{model}{}{}", method.len(), query.len()))
         });
-        office.tell(&gate);
+        ca.publish_keys(&gate);
         let mut caller = gate.caller().await;
         caller
             .write(format!(

@@ -1,4 +1,4 @@
-//! What the models have done, in Triton's numbers.
+//! Model statistics in Triton's format.
 
 use serde_json::json;
 
@@ -38,7 +38,7 @@ async fn a_path_chooses_the_models_and_an_unknown_one_is_told() {
         ("/v2/models/stats/", &["add/1", "add/2", "echo/1"]),
         ("/v2/models/add/stats", &["add/1", "add/2"]),
         ("/v2/models/add/versions/1/stats/", &["add/1"]),
-        // It is there, and has done nothing.
+        // The model exists, but has no statistics.
         ("/v2/models/torn/stats", &[]),
     ] {
         let stats = caller.get(path).await.json();
@@ -51,8 +51,8 @@ async fn a_path_chooses_the_models_and_an_unknown_one_is_told() {
     for path in
         ["/v2/models/paint/stats", "/v2/models/add/versions/9/stats", "/v2/models/add/versions/x/stats"]
     {
-        let words = caller.get(path).await.error(404);
-        assert!(words.starts_with("Request for unknown model"), "{path}: {words}");
+        let message = caller.get(path).await.error(404);
+        assert!(message.starts_with("Request for unknown model"), "{path}: {message}");
     }
     caller.post("/v2/models/add/stats", "").await.error(405);
 }

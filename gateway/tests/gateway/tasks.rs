@@ -1,4 +1,4 @@
-//! What the made-up nodes do with images, texts and tables.
+//! The fake nodes' tasks for images, texts and tables.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::gate::{Gate, config};
 
-/// A gateway before a line with cameras and texts.
+/// A gateway whose cluster has the task models.
 pub(crate) fn gate() -> Gate {
     gate_with(config())
 }
@@ -21,7 +21,7 @@ pub(crate) fn gate_with(config: GatewayConfig) -> Gate {
     with_tasks(Gate::with(config))
 }
 
-/// The same with a quota of three calls, which does not refill.
+/// A gateway with the task models and a quota of three calls, which does not refill.
 pub(crate) fn limited_gate() -> Gate {
     with_tasks(Gate::paused(GatewayConfig { rate_per_second: 1, burst: 3, ..config() }))
 }
@@ -31,8 +31,10 @@ fn with_tasks(gate: Gate) -> Gate {
     gate
 }
 
-/// `surface` judges images, `depth` only labels them; `texts` makes vectors, `wild` ones with NaN; `dumb` answers with
-/// something else. `notes` labels texts, `ranker` reranks, `wear` judges the rows of a table.
+/// Returns the task models.
+///
+/// `surface` judges images, and `depth` only labels them. `texts` returns embeddings, `wild` embeddings with NaN, and
+/// `dumb` no outputs. `notes` labels texts, `ranker` reranks, and `wear` judges the rows of a table.
 pub(crate) fn models() -> Vec<ModelInfo> {
     let model = |name: &str, tasks| ModelInfo { tasks, ..testing::model(name, ModelState::Ready) };
     vec![
@@ -47,7 +49,7 @@ pub(crate) fn models() -> Vec<ModelInfo> {
     ]
 }
 
-/// A model that predicts from what this section takes.
+/// A prediction model whose task has this `model.toml` section.
 pub(crate) fn with_section(name: &str, section: &str) -> ModelInfo {
     let task = TaskInfo { section: section.to_owned(), ..TaskInfo::default() };
     let engine = Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() }));

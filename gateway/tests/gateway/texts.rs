@@ -1,4 +1,4 @@
-//! Bodies as programs on Windows and clients made of a schema send them.
+//! Bodies as Windows programs and generated clients send them.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::{
     tasks,
 };
 
-/// Each path that takes JSON, with a request and where its answer holds the text that was sent.
-fn asked() -> [(&'static str, Value, &'static str); 6] {
+/// Returns each JSON route with a request, and the JSON pointer at which its response echoes the text.
+fn requests() -> [(&'static str, Value, &'static str); 6] {
     let input = json!({"name": "x", "shape": [1], "datatype": "BYTES", "data": ["Gehäuse"]});
     let call = json!({"jsonrpc": "2.0", "id": "Gehäuse", "method": "health"});
     [
@@ -30,7 +30,7 @@ async fn a_body_means_the_same_in_whichever_way_its_text_was_saved() {
     let gate = tasks::gate_with(GatewayConfig { model_control: ModelControl::Open, ..config() });
     *gate.line.log.lock().unwrap() = Some(std::sync::Arc::new(crate::line::Log("info".to_owned().into())));
     let mut caller = gate.caller().await;
-    for (path, request, place) in asked() {
+    for (path, request, pointer) in requests() {
         let request = serde_json::to_string_pretty(&request).unwrap();
         let clean = caller.post(path, &request).await;
         assert_eq!(clean.status, 200, "{path}: {}", clean.text());
@@ -38,15 +38,15 @@ async fn a_body_means_the_same_in_whichever_way_its_text_was_saved() {
             let reply = caller.post(path, bytes).await;
             assert_eq!(reply.status, 200, "{path}, {name}: {}", reply.text());
             assert!(
-                place.is_empty() || reply.json().pointer(place) == Some(&json!("Gehäuse")),
+                pointer.is_empty() || reply.json().pointer(pointer) == Some(&json!("Gehäuse")),
                 "{path}, {name}"
             );
         }
         let ansi: Vec<u8> = request.replace("log_info", "für").chars().map(|c| c as u8).collect();
-        let refused = caller.post(path, ansi).await.text();
-        // What nobody reads may be anything.
-        let is_passed_over = path == "/v2/repository/index";
-        assert!(is_passed_over || refused.contains("Windows-1252"), "{path}: {refused}");
+        let rejected = caller.post(path, ansi).await.text();
+        // Ignored fields are not checked for their encoding.
+        let is_ignored = path == "/v2/repository/index";
+        assert!(is_ignored || rejected.contains("Windows-1252"), "{path}: {rejected}");
     }
 }
 
@@ -86,8 +86,11 @@ async fn first_steps_with_kserve_lead_on() {
     assert_eq!(caller.get("/v2/models").await.json(), json!({"models": ["add", "echo", "torn"]}));
     let reply = caller.post("/v1/models/add:predict", r#"{"instances":[[1,2]]}"#).await;
     assert_eq!(reply.status, 404);
-    let words = reply.json()["error"]["message"].as_str().unwrap().to_owned();
-    assert!(words.contains("/v2/models/add/generate") && words.contains("/v2/models/add/infer"), "{words}");
+    let message = reply.json()["error"]["message"].as_str().unwrap().to_owned();
+    assert!(
+        message.contains("/v2/models/add/generate") && message.contains("/v2/models/add/infer"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -98,7 +101,7 @@ async fn who_stops_in_the_middle_of_a_body_is_told_so_whichever_time_ends_first(
     let mut stalled = gate.caller().await;
     stalled.write(format!("{begun}\r\n{{")).await;
     assert_eq!(stalled.reply().await.json()["code"], "REQUEST_TIMEOUT");
-    // Whoever named a time is told about that time.
+    // A client that set its own timeout gets a deadline error.
     let mut late = gate.caller().await;
     late.write(format!("{begun}X-Request-Timeout-Ms: 20\r\n\r\n{{")).await;
     assert_eq!(late.reply().await.json()["code"], "DEADLINE_EXCEEDED");

@@ -1,4 +1,4 @@
-//! HTTPS: with and without a certificate of the client's, and its end.
+//! HTTPS, client certificates and revocation.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,20 +17,20 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     caller::Caller,
-    gate::{Gate, config, impatient},
+    gate::{Gate, config, with_short_timeouts},
     h2::Session,
 };
 
 const BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
 /// A cluster's authority, the gateway's certificate, and those of its clients.
-struct Office {
+struct TestCa {
     home: TempDir,
     authority: Authority,
     gateway: Identity,
 }
 
-impl Office {
+impl TestCa {
     fn open() -> Self {
         let home = tempfile::tempdir().unwrap();
         let authority = Authority::create(&home.path().join("ca"), "floor", wall_clock()).unwrap();
@@ -71,7 +71,7 @@ impl Office {
         gate: &Gate,
         alpn: &[&str],
         versions: &[&'static SupportedProtocolVersion],
-        shows: Option<&str>,
+        client_name: Option<&str>,
     ) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         let ca = self.trust().authorities_pem();
@@ -82,7 +82,7 @@ impl Office {
             .with_protocol_versions(versions)
             .unwrap()
             .with_root_certificates(roots);
-        let mut config = match shows {
+        let mut config = match client_name {
             None => builder.with_no_client_auth(),
             Some(name) => {
                 let (chain, key) = self.pair(name);
@@ -111,16 +111,16 @@ fn encrypted(config: GatewayConfig, tls: impl Into<Arc<WebTls>>) -> Gate {
 
 #[tokio::test]
 async fn one_port_serves_http_1_and_2_plain_and_encrypted() {
-    let office = Office::open();
-    let gate = encrypted(config(), office.web(false));
+    let ca = TestCa::open();
+    let gate = encrypted(config(), ca.web(false));
     for versions in [BOTH, &[&TLS12]] {
         for alpn in [&[][..], &["http/1.1"], &["http/1.1", "spdy/3"]] {
-            let stream = office.dial(&gate, alpn, versions, None).await.unwrap();
+            let stream = ca.dial(&gate, alpn, versions, None).await.unwrap();
             let mut caller = Caller::over(stream);
             assert_eq!(caller.get("/v2").await.status, 200);
             assert_eq!(caller.post("/v2/models/echo/infer", r#"{"inputs":[]}"#).await.status, 200);
         }
-        let stream = office.dial(&gate, &["h2", "http/1.1"], versions, None).await.unwrap();
+        let stream = ca.dial(&gate, &["h2", "http/1.1"], versions, None).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
         let version = if versions.len() == 1 { ProtocolVersion::TLSv1_2 } else { ProtocolVersion::TLSv1_3 };
         assert_eq!(stream.get_ref().1.protocol_version(), Some(version));
@@ -129,43 +129,43 @@ async fn one_port_serves_http_1_and_2_plain_and_encrypted() {
     }
     assert_eq!(gate.caller().await.get("/v2").await.status, 200);
     assert_eq!(Session::open(gate.address).await.get("/v2").await.status(), 200);
-    // Nothing that we speak.
-    assert!(office.dial(&gate, &["spdy/3"], BOTH, None).await.is_err());
+    // No supported ALPN protocol.
+    assert!(ca.dial(&gate, &["spdy/3"], BOTH, None).await.is_err());
 }
 
 #[tokio::test]
 async fn a_gateway_for_https_alone_says_so_to_others() {
-    let office = Office::open();
-    let gate = encrypted(GatewayConfig { tls_only: true, ..config() }, office.web(false));
+    let ca = TestCa::open();
+    let gate = encrypted(GatewayConfig { tls_only: true, ..config() }, ca.web(false));
     let mut plain = gate.caller().await;
     let reply = plain.get("/v2").await;
     assert!(reply.error(400).contains("https://"), "{}", reply.text());
     plain.closed().await;
-    let mut caller = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+    let mut caller = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
     assert_eq!(caller.get("/livez").await.status, 200);
 }
 
 #[tokio::test]
 async fn a_client_may_show_a_certificate_of_the_cluster_and_no_other() {
-    let office = Office::open();
-    office.member(Role::Client, "camera");
-    let gate = encrypted(config(), office.web(true));
-    for shows in [None, Some("camera")] {
-        let mut caller = Caller::over(office.dial(&gate, &[], BOTH, shows).await.unwrap());
-        assert_eq!(caller.get("/v2").await.status, 200, "{shows:?}");
-        let stream = office.dial(&gate, &["h2"], BOTH, shows).await.unwrap();
-        assert_eq!(Session::over(stream).await.get("/v2").await.status(), 200, "{shows:?}");
+    let ca = TestCa::open();
+    ca.member(Role::Client, "camera");
+    let gate = encrypted(config(), ca.web(true));
+    for client_name in [None, Some("camera")] {
+        let mut caller = Caller::over(ca.dial(&gate, &[], BOTH, client_name).await.unwrap());
+        assert_eq!(caller.get("/v2").await.status, 200, "{client_name:?}");
+        let stream = ca.dial(&gate, &["h2"], BOTH, client_name).await.unwrap();
+        assert_eq!(Session::over(stream).await.get("/v2").await.status(), 200, "{client_name:?}");
     }
     // The same name under another authority.
-    let other = Office::open();
+    let other = TestCa::open();
     other.member(Role::Client, "camera");
     let from = other.pair("camera");
-    let to = office.home.path().join("stranger");
+    let to = ca.home.path().join("stranger");
     std::fs::create_dir(&to).unwrap();
     std::fs::copy(from.0, to.join("cert.pem")).unwrap();
     std::fs::copy(from.1, to.join("key.pem")).unwrap();
-    if let Ok(stream) = office.dial(&gate, &[], BOTH, Some("stranger")).await {
-        // With TLS 1.3 the client is through before the gateway has looked at it.
+    if let Ok(stream) = ca.dial(&gate, &[], BOTH, Some("stranger")).await {
+        // With TLS 1.3, the client completes its handshake before the gateway verifies the certificate.
         let mut caller = Caller::over(stream);
         caller.write("GET /v2 HTTP/1.1\r\nHost: x\r\n\r\n").await;
         caller.closed().await;
@@ -174,29 +174,29 @@ async fn a_client_may_show_a_certificate_of_the_cluster_and_no_other() {
 
 #[tokio::test]
 async fn who_is_revoked_loses_its_connection_and_gets_no_other() {
-    let office = Office::open();
-    let camera = office.member(Role::Client, "camera");
-    office.member(Role::Client, "robot");
-    let tls = Arc::new(office.web(true));
+    let ca = TestCa::open();
+    let camera = ca.member(Role::Client, "camera");
+    ca.member(Role::Client, "robot");
+    let tls = Arc::new(ca.web(true));
     let gate = encrypted(config(), Arc::clone(&tls));
-    let mut one = Caller::over(office.dial(&gate, &[], BOTH, Some("camera")).await.unwrap());
-    let mut two = Session::over(office.dial(&gate, &["h2"], BOTH, Some("camera")).await.unwrap()).await;
-    let mut other = Caller::over(office.dial(&gate, &[], BOTH, Some("robot")).await.unwrap());
-    let mut nobody = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+    let mut one = Caller::over(ca.dial(&gate, &[], BOTH, Some("camera")).await.unwrap());
+    let mut two = Session::over(ca.dial(&gate, &["h2"], BOTH, Some("camera")).await.unwrap()).await;
+    let mut other = Caller::over(ca.dial(&gate, &[], BOTH, Some("robot")).await.unwrap());
+    let mut anonymous = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
     assert_eq!((one.get("/v2").await.status, other.get("/v2").await.status), (200, 200));
     assert_eq!(
-        (two.get("/v2").await.status(), nobody.get("/v2").await.status),
+        (two.get("/v2").await.status(), anonymous.get("/v2").await.status),
         (200.try_into().unwrap(), 200)
     );
 
-    office.authority.revoke(&Revoke::Node(camera.node()), wall_clock()).unwrap();
-    office.replace(&tls);
+    ca.authority.revoke(&Revoke::Node(camera.node()), wall_clock()).unwrap();
+    ca.replace(&tls);
     one.write("GET /v2 HTTP/1.1\r\nHost: x\r\n\r\n").await;
     one.closed().await;
     let request = http::Request::get("http://line/v2").body(http_body_util::Full::default()).unwrap();
     assert!(two.send(request).await.is_err());
-    assert_eq!((other.get("/v2").await.status, nobody.get("/v2").await.status), (200, 200));
-    if let Ok(stream) = office.dial(&gate, &[], BOTH, Some("camera")).await {
+    assert_eq!((other.get("/v2").await.status, anonymous.get("/v2").await.status), (200, 200));
+    if let Ok(stream) = ca.dial(&gate, &[], BOTH, Some("camera")).await {
         let mut again = Caller::over(stream);
         again.write("GET /v2 HTTP/1.1\r\nHost: x\r\n\r\n").await;
         again.closed().await;
@@ -205,26 +205,26 @@ async fn who_is_revoked_loses_its_connection_and_gets_no_other() {
 
 #[tokio::test]
 async fn who_begins_tls_and_falls_silent_is_closed() {
-    let office = Office::open();
-    let tls = Some(Arc::new(office.web(false)));
-    let gate = Gate::paused_on(Shared::with(impatient(config()), tls, Clock::system()));
+    let ca = TestCa::open();
+    let tls = Some(Arc::new(ca.web(false)));
+    let gate = Gate::paused_on(Shared::with(with_short_timeouts(config()), tls, Clock::system()));
     // The head of a handshake, and nothing after it.
     let mut half = gate.caller().await;
     half.write("\x16\x03\x01\x02\0\x01\0").await;
     // A handshake, and nothing after it.
-    let mut silent = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+    let mut silent = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
     gate.ticking(silent.closed()).await;
-    let stream = office.dial(&gate, &["h2"], BOTH, None).await.unwrap();
+    let stream = ca.dial(&gate, &["h2"], BOTH, None).await.unwrap();
     let mut h2 = Session::over(stream).await;
     gate.ticking(h2.closed()).await;
-    let mut slow = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+    let mut slow = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
     slow.write("GET /v2 HT").await;
     gate.ticking(slow.closed()).await;
     // The handshake timeout is fixed.
     gate.advance(Duration::from_secs(5));
     half.closed().await;
     eventually("all places are free", async || {
-        let caller = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+        let caller = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
         drop(caller);
         gate.metric("lineside_http_connections").await <= 2.0
     })
@@ -233,27 +233,25 @@ async fn who_begins_tls_and_falls_silent_is_closed() {
 
 #[tokio::test]
 async fn an_answer_that_is_left_unread_under_tls_is_let_go() {
-    let office = Office::open();
-    let gate = encrypted(
-        GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() },
-        office.web(false),
-    );
+    let ca = TestCa::open();
+    let gate =
+        encrypted(GatewayConfig { write_idle_max: Duration::from_millis(150), ..config() }, ca.web(false));
     let length = 30 << 20;
     let json = format!(
         r#"{{"inputs":[{{"name":"x","shape":[{length}],"datatype":"UINT8","parameters":{{"binary_data_size":{length}}}}}],"parameters":{{"binary_data_output":true}}}}"#
     );
     let body = [json.as_bytes(), &vec![7; length]].concat();
     let json_length = json.len().to_string();
-    let mut caller = Caller::over(office.dial(&gate, &[], BOTH, None).await.unwrap());
+    let mut caller = Caller::over(ca.dial(&gate, &[], BOTH, None).await.unwrap());
     caller.send("/v2/models/echo/infer", &[("Inference-Header-Content-Length", &json_length)], body).await;
     eventually("its place is free", async || gate.metric("lineside_http_connections").await <= 1.0).await;
 }
 
 #[test]
 fn a_certificate_that_cannot_be_used_is_named_with_what_to_do() {
-    let office = Office::open();
-    let (chain, key) = office.pair("gateway");
-    let nowhere = office.home.path().join("nowhere.pem");
+    let ca = TestCa::open();
+    let (chain, key) = ca.pair("gateway");
+    let nowhere = ca.home.path().join("nowhere.pem");
     let reason = |error: WebTlsError| error.to_string();
     let text = reason(WebTls::read(&nowhere, &key).unwrap_err());
     assert!(text.contains("nowhere.pem") && text.contains("check the path"), "{text}");
@@ -264,9 +262,9 @@ fn a_certificate_that_cannot_be_used_is_named_with_what_to_do() {
     std::fs::write(&nowhere, "-----BEGIN CERTIFICATE-----\n!!\n-----END CERTIFICATE-----\n").unwrap();
     assert!(matches!(WebTls::read(&nowhere, &key), Err(WebTlsError::File { .. })));
 
-    // A key that belongs to somebody else.
-    office.member(Role::Client, "camera");
-    let others = office.pair("camera");
+    // The key of another certificate.
+    ca.member(Role::Client, "camera");
+    let others = ca.pair("camera");
     let text = reason(WebTls::read(&chain, &others.1).unwrap_err());
     assert!(text.contains("is not the key of") && text.contains("must match"), "{text}");
     let (chain, _) = WebTls::read(&chain, &key).unwrap();

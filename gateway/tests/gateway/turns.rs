@@ -1,11 +1,11 @@
-//! Stored responses: who can continue one, and which are stored.
+//! Stored responses: which are stored, and which callers can continue them.
 
 use serde_json::{Value, json};
 
 use crate::{
     caller::Reply,
     gate::{Gate, config},
-    keys::Office,
+    keys::TestCa,
     language::talk,
 };
 
@@ -38,9 +38,9 @@ async fn next_turns(gate: &Gate, key: &str, first: &Value) -> [u16; 2] {
 
 #[tokio::test]
 async fn only_its_caller_continues_a_response() {
-    let (gate, office) = (gate(), Office::new());
-    let [own, other] = ["own", "other"].map(|name| office.key(&Office::order(name)));
-    office.tell(&gate);
+    let (gate, ca) = (gate(), TestCa::new());
+    let [own, other] = ["own", "other"].map(|name| ca.key(&TestCa::order(name)));
+    ca.publish_keys(&gate);
     let callers = [own.as_str(), other.as_str(), "unverified", "another name"];
     for (writer, stream) in [(callers[0], false), (callers[0], true), (callers[2], false)] {
         let first = response(&post(&gate, writer, &json!({"input": "Why?", "stream": stream})).await);

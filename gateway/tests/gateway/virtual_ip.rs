@@ -13,7 +13,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     caller::{Caller, Reply},
-    gate::{Gate, MOMENT, config},
+    gate::{Gate, SHORT_TIMEOUT, config},
 };
 
 const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -79,7 +79,7 @@ async fn the_holder_ends_its_connections_and_lets_new_ones_wait_before_its_check
     assert_eq!(running.reply().await.status, 200);
     gate.ticking(late.closed()).await;
     gate.ticking(eventually("the check fails", async || check(&gate).await.status == 503)).await;
-    let connecting = timeout(MOMENT, TcpStream::connect(at(VIRTUAL_IP, &gate))).await;
+    let connecting = timeout(SHORT_TIMEOUT, TcpStream::connect(at(VIRTUAL_IP, &gate))).await;
     assert!(connecting.is_err(), "it is neither accepted nor rejected: {connecting:?}");
     assert!(gate.closed().await.is_ok(), "although this address never moves");
 }

@@ -1,4 +1,4 @@
-//! Who is told of jobs, by HTTP and HTTPS, until it has taken it.
+//! Webhook delivery over HTTP and HTTPS, with retries.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -23,18 +23,18 @@ use crate::{
     jobs::Plant,
 };
 
-/// Longest queue of what a receiver was told and nobody has read yet.
-const TOLD_MAX: usize = 100;
+/// The maximum number of unread requests that a receiver queues.
+const QUEUE_MAX: usize = 100;
 
-/// A program on this machine that is told of jobs.
+/// A local webhook receiver.
 struct Receiver {
     address: SocketAddr,
-    told: mpsc::Receiver<String>,
+    received: mpsc::Receiver<String>,
     _serving: JoinSet<()>,
 }
 
 impl Receiver {
-    /// One that answers with these statuses in turn, and then with 204.
+    /// Starts a receiver that responds with these statuses in turn, and then with 204.
     async fn with(statuses: &'static [u16]) -> Self {
         Self::open(None, Some(statuses)).await
     }
@@ -42,7 +42,7 @@ impl Receiver {
     async fn open(tls: Option<TlsAcceptor>, statuses: Option<&'static [u16]>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (tell, told) = mpsc::channel(TOLD_MAX);
+        let (sender, received) = mpsc::channel(QUEUE_MAX);
         let mut serving = JoinSet::new();
         serving.spawn(async move {
             let mut calls = JoinSet::new();
@@ -50,21 +50,21 @@ impl Receiver {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let status = statuses.as_mut().map(|statuses| statuses.next().unwrap_or(204));
-                let tell = tell.clone();
+                let sender = sender.clone();
                 let tls = tls.clone();
                 calls.spawn(async move {
                     match tls {
-                        // Who does not trust it has hung up.
+                        // A client that does not trust the certificate aborts the handshake.
                         Some(tls) => match tls.accept(stream).await {
-                            Ok(stream) => answer(stream, status, &tell).await,
-                            Err(error) => tell.send(format!("no TLS: {error}")).await.unwrap(),
+                            Ok(stream) => respond(stream, status, &sender).await,
+                            Err(error) => sender.send(format!("no TLS: {error}")).await.unwrap(),
                         },
-                        None => answer(stream, status, &tell).await,
+                        None => respond(stream, status, &sender).await,
                     }
                 });
             }
         });
-        Self { address, told, _serving: serving }
+        Self { address, received, _serving: serving }
     }
 
     fn listed(&self) -> JobsConfig {
@@ -72,16 +72,16 @@ impl Receiver {
     }
 
     /// The next request.
-    async fn told(&mut self) -> String {
-        timeout(PATIENCE, self.told.recv()).await.expect("it is told").unwrap()
+    async fn next_request(&mut self) -> String {
+        timeout(PATIENCE, self.received.recv()).await.expect("it is told").unwrap()
     }
 }
 
-/// Reads a request, tells it, and answers it; without a status, never.
-async fn answer(
+/// Reads a request, reports it to the test, and responds with `status`. Without a status, it never responds.
+async fn respond(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     status: Option<u16>,
-    tell: &mpsc::Sender<String>,
+    sender: &mpsc::Sender<String>,
 ) {
     let mut request = Vec::new();
     let whole = |request: &[u8]| {
@@ -93,14 +93,14 @@ async fn answer(
     while whole(&request).is_none() {
         assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
     }
-    tell.send(whole(&request).unwrap()).await.unwrap();
+    sender.send(whole(&request).unwrap()).await.unwrap();
     let Some(status) = status else {
-        // The other side gives up first.
+        // Wait for the client to time out.
         let _ = stream.read_u8().await;
-        return tell.send("it has hung up".to_owned()).await.unwrap();
+        return sender.send("it has hung up".to_owned()).await.unwrap();
     };
-    let answer = format!("HTTP/1.1 {status} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    let response = format!("HTTP/1.1 {status} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    stream.write_all(response.as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
 }
 
@@ -108,7 +108,7 @@ fn job(webhook: &str) -> Value {
     json!({"model": "echo", "input": {"x": [[1.0, 2.0]]}, "webhook": webhook, "webhook_events_filter": ["completed"]})
 }
 
-async fn hand_in(caller: &mut Caller, webhook: &str) -> Reply {
+async fn submit(caller: &mut Caller, webhook: &str) -> Reply {
     caller.post("/v1/predictions", job(webhook).to_string()).await
 }
 
@@ -117,23 +117,28 @@ async fn who_is_listed_is_told_of_a_job_and_nobody_else() {
     let mut receiver = Receiver::with(&[200, 410]).await;
     let plant = Plant::with(receiver.listed());
     let mut caller = plant.gate.caller().await;
-    let refused = hand_in(&mut caller, "http://mes.lan/done").await;
-    assert_eq!(refused.status, 400);
-    assert!(refused.text().contains("jobs.webhook_hosts"), "{}", refused.text());
+    let rejected = submit(&mut caller, "http://mes.lan/done").await;
+    assert_eq!(rejected.status, 400);
+    assert!(rejected.text().contains("jobs.webhook_hosts"), "{}", rejected.text());
 
     let mut both = job(&format!("http://{}/done?line=7", receiver.address));
     both.as_object_mut().unwrap().remove("webhook_events_filter");
-    let taken = caller.post("/v1/predictions", both.to_string()).await;
-    let id = taken.json()["id"].as_str().unwrap().to_owned();
-    let told = [receiver.told().await, receiver.told().await];
+    let accepted = caller.post("/v1/predictions", both.to_string()).await;
+    let id = accepted.json()["id"].as_str().unwrap().to_owned();
+    let received = [receiver.next_request().await, receiver.next_request().await];
     assert!(
-        told.iter().all(|request| request.starts_with("POST /done?line=7 HTTP/1.1") && request.contains(&id))
+        received
+            .iter()
+            .all(|request| request.starts_with("POST /done?line=7 HTTP/1.1") && request.contains(&id))
     );
-    let started = told.iter().find(|request| request.contains(r#"{"type":"prediction.started""#));
-    assert!(started.is_some_and(|told| told.contains(r#""status":"processing""#)), "{told:?}");
-    assert!(told.iter().any(|request| request.contains(r#"{"type":"prediction.completed""#)), "{told:?}");
+    let started = received.iter().find(|request| request.contains(r#"{"type":"prediction.started""#));
+    assert!(started.is_some_and(|received| received.contains(r#""status":"processing""#)), "{received:?}");
+    assert!(
+        received.iter().any(|request| request.contains(r#"{"type":"prediction.completed""#)),
+        "{received:?}"
+    );
     for header in ["webhook-id: msg_", "webhook-timestamp: 1", "webhook-signature: v1,"] {
-        assert!(told.iter().all(|request| request.contains(header)), "{header}");
+        assert!(received.iter().all(|request| request.contains(header)), "{header}");
     }
     let secret = caller.get("/v1/webhooks/default/secret").await.json();
     assert!(secret["key"].as_str().unwrap().starts_with("whsec_"));
@@ -144,13 +149,13 @@ async fn who_cannot_take_it_now_is_told_again_under_the_same_id() {
     let mut receiver = Receiver::with(&[500]).await;
     let plant = Plant::with(receiver.listed());
     let mut caller = plant.gate.caller().await;
-    assert_eq!(hand_in(&mut caller, &format!("http://{}/done", receiver.address)).await.status, 201);
+    assert_eq!(submit(&mut caller, &format!("http://{}/done", receiver.address)).await.status, 201);
     let id = |request: &str| {
         let id = request.lines().find_map(|line| line.strip_prefix("webhook-id: ").map(ToOwned::to_owned));
         id.unwrap_or_else(|| panic!("no id: {request}"))
     };
-    let first = id(&receiver.told().await);
-    assert_eq!(id(&receiver.told().await), first);
+    let first = id(&receiver.next_request().await);
+    assert_eq!(id(&receiver.next_request().await), first);
 }
 
 #[tokio::test]
@@ -161,19 +166,19 @@ async fn a_receiver_that_never_answers_holds_up_nobody_else() {
     let plant = Plant::with(JobsConfig { webhook_hosts: hosts.to_vec(), ..JobsConfig::default() });
     let mut caller = plant.gate.caller().await;
     for _ in 0..70 {
-        let taken = hand_in(&mut caller, &format!("http://{}/", silent.address)).await;
-        assert_eq!(taken.status, 201, "{}", taken.text());
+        let accepted = submit(&mut caller, &format!("http://{}/", silent.address)).await;
+        assert_eq!(accepted.status, 201, "{}", accepted.text());
     }
-    assert!(silent.told().await.starts_with("POST / "));
-    hand_in(&mut caller, &format!("http://{}/", good.address)).await;
-    assert!(good.told().await.starts_with("POST / "));
-    // All this while the silent one was still waited for.
-    while let Ok(told) = silent.told.try_recv() {
-        assert!(told.starts_with("POST / "), "{told}");
+    assert!(silent.next_request().await.starts_with("POST / "));
+    submit(&mut caller, &format!("http://{}/", good.address)).await;
+    assert!(good.next_request().await.starts_with("POST / "));
+    // None of the silent receiver's requests has timed out yet.
+    while let Ok(received) = silent.received.try_recv() {
+        assert!(received.starts_with("POST / "), "{received}");
     }
 }
 
-/// A server's certificate for this machine, by an authority that nobody else knows, whose own is in this file.
+/// Returns an acceptor with a loopback certificate from a new CA, whose own certificate is written to `authority`.
 fn certificate(authority: &Path) -> TlsAcceptor {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -198,16 +203,16 @@ async fn with_https_only_a_server_is_told_whose_authority_is_trusted() {
     let url = format!("https://{}/done", receiver.address);
 
     let plant = Plant::with(JobsConfig { webhook_ca: Some(authority), ..receiver.listed() });
-    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
-    let told = receiver.told().await;
-    assert!(told.starts_with("POST /done ") && told.contains("prediction.completed"), "{told}");
+    assert_eq!(submit(&mut plant.gate.caller().await, &url).await.status, 201);
+    let received = receiver.next_request().await;
+    assert!(received.starts_with("POST /done ") && received.contains("prediction.completed"), "{received}");
 
     let other = home.path().join("other.pem");
     certificate(&other);
     let plant = Plant::with(JobsConfig { webhook_ca: Some(other), ..receiver.listed() });
-    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
-    let told = receiver.told().await;
-    assert!(told.starts_with("no TLS"), "{told}");
+    assert_eq!(submit(&mut plant.gate.caller().await, &url).await.status, 201);
+    let received = receiver.next_request().await;
+    assert!(received.starts_with("no TLS"), "{received}");
 }
 
 #[tokio::test]
@@ -216,9 +221,9 @@ async fn webhook_to_localhost_with_only_a_query_arrives() {
     let plant =
         Plant::with(JobsConfig { webhook_hosts: vec!["localhost".to_owned()], ..JobsConfig::default() });
     let url = format!("http://localhost:{}?line=4", receiver.address.port());
-    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
-    let told = receiver.told().await;
-    assert!(told.starts_with("POST /?line=4 HTTP/1.1"), "{told}");
+    assert_eq!(submit(&mut plant.gate.caller().await, &url).await.status, 201);
+    let received = receiver.next_request().await;
+    assert!(received.starts_with("POST /?line=4 HTTP/1.1"), "{received}");
 }
 
 #[tokio::test]
@@ -229,9 +234,9 @@ async fn webhook_goes_through_the_proxy_of_the_settings() {
         webhook_proxy: Some(format!("http://{}", proxy.address)),
         ..JobsConfig::default()
     });
-    assert_eq!(hand_in(&mut plant.gate.caller().await, "http://mes.invalid/done").await.status, 201);
-    let told = proxy.told().await;
-    assert!(told.starts_with("POST http://mes.invalid/done "), "{told}");
+    assert_eq!(submit(&mut plant.gate.caller().await, "http://mes.invalid/done").await.status, 201);
+    let received = proxy.next_request().await;
+    assert!(received.starts_with("POST http://mes.invalid/done "), "{received}");
 }
 
 #[tokio::test]
@@ -248,12 +253,12 @@ async fn traces_are_retried_over_https_with_the_headers_of_their_file() {
     });
     let body = json!({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]});
     assert_eq!(gate.caller().await.post("/v2/models/echo/infer", body.to_string()).await.status, 200);
-    let rejected = collector.told().await;
+    let rejected = collector.next_request().await;
     assert!(
         rejected.starts_with("POST /v1/traces ") && rejected.contains("authorization: Bearer 7\r\n"),
         "{rejected}"
     );
-    assert_eq!(collector.told().await, rejected);
+    assert_eq!(collector.next_request().await, rejected);
 }
 
 #[tokio::test]
@@ -273,7 +278,7 @@ async fn the_output_event_has_the_output_and_a_job_without_one_has_no_such_event
         last = caller.post_with("/v1/predictions", &[("Prefer", "wait")], job.to_string()).await.json();
         assert_eq!(last["status"], status);
     }
-    let told = receiver.told().await;
-    let event: Value = serde_json::from_str(told.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let received = receiver.next_request().await;
+    let event: Value = serde_json::from_str(received.split_once("\r\n\r\n").unwrap().1).unwrap();
     assert_eq!((&event["id"], &event["output"]), (&last["id"], &last["output"]));
 }

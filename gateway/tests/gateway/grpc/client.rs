@@ -1,4 +1,4 @@
-//! A client as the protocol's users have one: code made from the same text, over one HTTP/2 connection.
+//! A typical gRPC client: code generated from the same `.proto` file, over one HTTP/2 connection.
 
 use std::{
     net::SocketAddr,
@@ -45,13 +45,13 @@ impl Service<Request<Body>> for Wire {
 
 pub(crate) type Inference = GrpcInferenceServiceClient<Wire>;
 
-/// A client whose connection ends with it.
+/// A client that closes its connection when dropped.
 pub(crate) struct Client {
     pub(crate) wire: Wire,
     _driver: JoinSet<hyper::Result<()>>,
 }
 
-/// Where requests say that they go.
+/// The origin of all request URIs.
 pub(crate) fn origin() -> http::Uri {
     http::Uri::from_static("http://line")
 }
@@ -92,7 +92,7 @@ pub(crate) fn raw(model: &str, inputs: &[(&str, &str, &[i64], &[u8])]) -> ModelI
     }
 }
 
-/// One byte for the model to work on.
+/// A request with a one-byte input.
 pub(crate) fn byte(model: &str, value: u8) -> ModelInferRequest {
     raw(model, &[("x", "UINT8", &[1], &[value])])
 }
@@ -101,8 +101,8 @@ pub(crate) fn parameter(choice: ParameterChoice) -> InferParameter {
     InferParameter { parameter_choice: Some(choice) }
 }
 
-/// Checks what a refusal must have, and gives its words.
-pub(crate) fn refused(status: &Status, code: Code, name: &str, executed: &str) -> String {
+/// Asserts the code and metadata of an error status, and returns its message.
+pub(crate) fn assert_rejected(status: &Status, code: Code, name: &str, executed: &str) -> String {
     assert_eq!(status.code(), code, "{status:?}");
     let metadata = |name: &str| status.metadata().get(name).map(|value| value.to_str().unwrap());
     assert_eq!(metadata("x-lineside-code"), Some(name), "{status:?}");

@@ -1,4 +1,4 @@
-//! One request, one answer.
+//! Unary inference.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -8,7 +8,7 @@ use lineside_wire::{Datatype, Parameter};
 use tonic::{Code, Request, codec::CompressionEncoding};
 
 use super::{
-    client::{Client, byte, parameter, raw, refused},
+    client::{Client, assert_rejected, byte, parameter, raw},
     inference::{
         InferTensorContents, ModelInferRequest, ModelMetadataRequest,
         infer_parameter::ParameterChoice,
@@ -30,16 +30,18 @@ async fn a_model_runs_and_the_answer_says_which_and_where() {
     let client = Client::of(&gate).await;
     let a = floats(&[1.0, 2.0]);
     let b = floats(&[3.0, 4.0]);
-    let mut asked = raw("add", &[("a", "FP32", &[1, 2], &a), ("b", "FP32", &[1, 2], &b)]);
-    asked.id = "part-7".to_owned();
-    asked.model_version = "1".to_owned();
-    asked.outputs = vec![InferRequestedOutputTensor {
+    let mut infer_request = raw("add", &[("a", "FP32", &[1, 2], &a), ("b", "FP32", &[1, 2], &b)]);
+    infer_request.id = "part-7".to_owned();
+    infer_request.model_version = "1".to_owned();
+    infer_request.outputs = vec![InferRequestedOutputTensor {
         name: "sum".to_owned(),
         parameters: [("classification".to_owned(), parameter(ParameterChoice::Int64Param(2)))].into(),
     }];
-    asked.parameters.insert("shift".to_owned(), parameter(ParameterChoice::StringParam("night".to_owned())));
-    asked.parameters.insert("priority".to_owned(), parameter(ParameterChoice::Uint64Param(1)));
-    let mut request = Request::new(asked);
+    infer_request
+        .parameters
+        .insert("shift".to_owned(), parameter(ParameterChoice::StringParam("night".to_owned())));
+    infer_request.parameters.insert("priority".to_owned(), parameter(ParameterChoice::Uint64Param(1)));
+    let mut request = Request::new(infer_request);
     request.metadata_mut().insert("x-request-id", "shift-7".parse().unwrap());
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     request.metadata_mut().insert("traceparent", trace.parse().unwrap());
@@ -71,13 +73,13 @@ async fn a_model_runs_and_the_answer_says_which_and_where() {
 
     let list = r#"{"jsonrpc":"2.0","id":1,"method":"requests.list"}"#;
     let list = gate.caller().await.post("/rpc", list).await.json();
-    let told = &list["result"]["requests"][0];
+    let record = &list["result"]["requests"][0];
     assert_eq!(
-        (told["id"].as_str(), told["route"].as_str()),
+        (record["id"].as_str(), record["route"].as_str()),
         (Some("shift-7/part-7"), Some("grpc")),
         "{list}"
     );
-    assert_eq!((told["model"].as_str(), told["attempts"].as_u64()), (Some("add"), Some(2)));
+    assert_eq!((record["model"].as_str(), record["attempts"].as_u64()), (Some("add"), Some(2)));
 }
 
 /// The same two elements of every datatype, raw and typed.
@@ -125,24 +127,24 @@ fn elements(datatype: Datatype) -> (Vec<u8>, Option<InferTensorContents>) {
 async fn every_datatype_comes_back_as_it_went_raw_and_typed_plain_and_packed() {
     let gate = Gate::open();
     let client = Client::of(&gate).await;
-    for packed in [None, Some(CompressionEncoding::Gzip), Some(CompressionEncoding::Deflate)] {
+    for encoding in [None, Some(CompressionEncoding::Gzip), Some(CompressionEncoding::Deflate)] {
         let mut inference = client.inference();
-        if let Some(packed) = packed {
-            inference = inference.send_compressed(packed).accept_compressed(packed);
+        if let Some(encoding) = encoding {
+            inference = inference.send_compressed(encoding).accept_compressed(encoding);
         }
         for datatype in Datatype::ALL {
             let (bytes, typed) = elements(datatype);
-            let mut asked = raw("echo", &[("x", datatype.as_str(), &[2], &bytes)]);
-            let answer = inference.model_infer(asked.clone()).await.unwrap().into_inner();
+            let mut infer_request = raw("echo", &[("x", datatype.as_str(), &[2], &bytes)]);
+            let answer = inference.model_infer(infer_request.clone()).await.unwrap().into_inner();
             assert_eq!(answer.raw_output_contents[0], bytes, "{datatype} raw");
             assert_eq!(
                 (answer.outputs[0].datatype.as_str(), &answer.outputs[0].shape[..]),
                 (datatype.as_str(), &[2][..])
             );
             let Some(typed) = typed else { continue };
-            asked.raw_input_contents.clear();
-            asked.inputs[0].contents = Some(typed);
-            let answer = inference.model_infer(asked).await.unwrap().into_inner();
+            infer_request.raw_input_contents.clear();
+            infer_request.inputs[0].contents = Some(typed);
+            let answer = inference.model_infer(infer_request).await.unwrap().into_inner();
             assert_eq!(answer.raw_output_contents, [bytes], "{datatype} typed");
         }
     }
@@ -178,9 +180,9 @@ async fn a_model_that_is_not_known_yet_is_unavailable_and_not_missing() {
     let status = client.inference().model_infer(raw("paint", &[])).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     assert_eq!(status.metadata().get("retry-after").unwrap(), "1");
-    // Who asks what there is gets what is known now.
-    let asked = ModelMetadataRequest { name: "paint".to_owned(), version: String::new() };
-    let status = client.inference().model_metadata(asked).await.unwrap_err();
+    // A metadata request reports the current state.
+    let infer_request = ModelMetadataRequest { name: "paint".to_owned(), version: String::new() };
+    let status = client.inference().model_metadata(infer_request).await.unwrap_err();
     assert_eq!(status.code(), Code::NotFound, "{status:?}");
 }
 
@@ -191,22 +193,22 @@ async fn whatever_goes_wrong_has_its_code_name_and_fate() {
     let fails = async |request: ModelInferRequest| client.inference().model_infer(request).await.unwrap_err();
     let none = Code::NotFound;
     for model in ["paint", "../add", ""] {
-        let text = refused(&fails(byte(model, 1)).await, none, "MODEL_NOT_FOUND", "no");
+        let text = assert_rejected(&fails(byte(model, 1)).await, none, "MODEL_NOT_FOUND", "no");
         assert!(text.starts_with("Request for unknown model"), "{text}");
     }
     for version in ["9", "one"] {
-        let asked = ModelInferRequest { model_version: version.to_owned(), ..byte("add", 1) };
-        refused(&fails(asked).await, none, "MODEL_NOT_FOUND", "no");
+        let infer_request = ModelInferRequest { model_version: version.to_owned(), ..byte("add", 1) };
+        assert_rejected(&fails(infer_request).await, none, "MODEL_NOT_FOUND", "no");
     }
     let busy = fails(byte("busy", 1)).await;
-    refused(&busy, Code::Unavailable, "BUSY", "no");
+    assert_rejected(&busy, Code::Unavailable, "BUSY", "no");
     assert_eq!(busy.metadata().get("retry-after").unwrap(), "2");
     let lost = fails(byte("lost", 1)).await;
-    refused(&lost, Code::Unknown, "LOST", "maybe");
+    assert_rejected(&lost, Code::Unknown, "LOST", "maybe");
     assert_eq!(lost.metadata().get("x-lineside-attempts").unwrap(), "3");
-    refused(&fails(byte("late", 1)).await, Code::DeadlineExceeded, "DEADLINE_EXCEEDED", "no");
-    refused(&fails(byte("loading", 1)).await, Code::Unavailable, "MODEL_UNAVAILABLE", "no");
-    refused(&fails(byte("add", 1)).await, Code::InvalidArgument, "INVALID_PARAMS", "no");
+    assert_rejected(&fails(byte("late", 1)).await, Code::DeadlineExceeded, "DEADLINE_EXCEEDED", "no");
+    assert_rejected(&fails(byte("loading", 1)).await, Code::Unavailable, "MODEL_UNAVAILABLE", "no");
+    assert_rejected(&fails(byte("add", 1)).await, Code::InvalidArgument, "INVALID_PARAMS", "no");
     assert!(client.inference().model_infer(byte("echo", 1)).await.is_ok());
 }
 
@@ -214,32 +216,32 @@ async fn whatever_goes_wrong_has_its_code_name_and_fate() {
 async fn wrong_requests_are_refused_in_words() {
     let gate = Gate::open();
     let client = Client::of(&gate).await;
-    let refuses = async |request: ModelInferRequest, words: &str| {
+    let rejects = async |request: ModelInferRequest, expected: &str| {
         let status = client.inference().model_infer(request).await.unwrap_err();
-        let text = refused(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
-        assert!(text.contains(words), "{words:?} is not in {text:?}");
+        let text = assert_rejected(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
+        assert!(text.contains(expected), "{expected:?} is not in {text:?}");
     };
     let one =
         |value: i32| InferTensorContents { int_contents: vec![value], ..InferTensorContents::default() };
     let mut mixed = byte("echo", 1);
     mixed.inputs[0].contents = Some(one(1));
-    refuses(mixed, "use one form for all inputs").await;
+    rejects(mixed, "use one form for all inputs").await;
     let mut missing = byte("echo", 1);
     missing.raw_input_contents.push(Bytes::new());
-    refuses(missing, "raw_input_contents has 2").await;
+    rejects(missing, "raw_input_contents has 2").await;
     let mut half = raw("echo", &[("x", "FP16", &[1], &[])]);
     (half.raw_input_contents, half.inputs[0].contents) = (Vec::new(), Some(one(1)));
-    refuses(half, "raw_input_contents").await;
-    refuses(raw("echo", &[("x", "FP32", &[2], &[0; 4])]), "needs 8 bytes").await;
-    refuses(raw("echo", &[("x", "FP32", &[-1], &[0; 4])]), "negative dimension").await;
-    refuses(raw("echo", &[("x", "FP33", &[1], &[0; 4])]), "unknown datatype").await;
-    refuses(raw("echo", &[("x", "UINT8", &[1 << 62, 4], &[0])]), "too many elements").await;
-    refuses(raw("echo", &[("x", "UINT8", &[1], &[0]), ("x", "UINT8", &[1], &[0])]), "appears twice").await;
-    refuses(raw("echo", &[("x", "BYTES", &[1], &[9, 0, 0, 0, 1])]), "element is longer").await;
-    refuses(raw("echo", &[("x", "UINT8", &[1; 9], &[0])]), "8 dimensions").await;
-    refuses(ModelInferRequest { id: "7".repeat(2_000), ..byte("echo", 1) }, "the id is longer").await;
+    rejects(half, "raw_input_contents").await;
+    rejects(raw("echo", &[("x", "FP32", &[2], &[0; 4])]), "needs 8 bytes").await;
+    rejects(raw("echo", &[("x", "FP32", &[-1], &[0; 4])]), "negative dimension").await;
+    rejects(raw("echo", &[("x", "FP33", &[1], &[0; 4])]), "unknown datatype").await;
+    rejects(raw("echo", &[("x", "UINT8", &[1 << 62, 4], &[0])]), "too many elements").await;
+    rejects(raw("echo", &[("x", "UINT8", &[1], &[0]), ("x", "UINT8", &[1], &[0])]), "appears twice").await;
+    rejects(raw("echo", &[("x", "BYTES", &[1], &[9, 0, 0, 0, 1])]), "element is longer").await;
+    rejects(raw("echo", &[("x", "UINT8", &[1; 9], &[0])]), "8 dimensions").await;
+    rejects(ModelInferRequest { id: "7".repeat(2_000), ..byte("echo", 1) }, "the id is longer").await;
     let swollen = vec![InferInputTensor::default(); 100_000];
-    refuses(ModelInferRequest { inputs: swollen, ..byte("echo", 1) }, "more than 256 inputs").await;
+    rejects(ModelInferRequest { inputs: swollen, ..byte("echo", 1) }, "more than 256 inputs").await;
 }
 
 #[tokio::test]
@@ -249,17 +251,17 @@ async fn a_deadline_is_kept_and_the_call_taken_back() {
     let mut request = Request::new(byte("stuck", 1));
     request.set_timeout(Duration::from_millis(80));
     let status = gate.ticking(client.inference().model_infer(request)).await.unwrap_err();
-    refused(&status, Code::DeadlineExceeded, "DEADLINE_EXCEEDED_RUNNING", "maybe");
+    assert_rejected(&status, Code::DeadlineExceeded, "DEADLINE_EXCEEDED_RUNNING", "maybe");
 
-    let mut asked = byte("stuck", 1);
-    asked.parameters.insert("timeout".to_owned(), parameter(ParameterChoice::Int64Param(80_000)));
-    let status = gate.ticking(client.inference().model_infer(asked)).await.unwrap_err();
+    let mut infer_request = byte("stuck", 1);
+    infer_request.parameters.insert("timeout".to_owned(), parameter(ParameterChoice::Int64Param(80_000)));
+    let status = gate.ticking(client.inference().model_infer(infer_request)).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
 
     let mut request = Request::new(byte("echo", 1));
     request.metadata_mut().insert("grpc-timeout", "soon".parse().unwrap());
     let status = client.inference().model_infer(request).await.unwrap_err();
-    assert!(refused(&status, Code::InvalidArgument, "INVALID_PARAMS", "no").contains("grpc-timeout"));
+    assert!(assert_rejected(&status, Code::InvalidArgument, "INVALID_PARAMS", "no").contains("grpc-timeout"));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Who is let in, and how much.
+//! Authentication and limits.
 
 use std::{
     io::Write as _,
@@ -19,7 +19,7 @@ use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 use tonic::{Code, Status};
 
 use super::{
-    client::{Client, byte, raw, refused},
+    client::{Client, assert_rejected, byte, raw},
     inference::{ModelMetadataRequest, RepositoryModelLoadRequest, ServerLiveRequest, ServerReadyRequest},
 };
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
 
 const INFER: &str = "/inference.GRPCInferenceService/ModelInfer";
 
-/// Sends a body that no client of ours would send, and gives the status.
+/// Sends a raw body, which may be malformed, and returns the status.
 async fn send(gate: &Gate, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Status {
     let stream = TcpStream::connect(gate.address).await.unwrap();
     let (mut sender, connection) =
@@ -54,7 +54,7 @@ fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn packed(message: &[u8]) -> Vec<u8> {
+fn compress(message: &[u8]) -> Vec<u8> {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     gzip.write_all(message).unwrap();
     gzip.finish().unwrap()
@@ -87,7 +87,7 @@ async fn models_are_changed_only_by_those_who_may() {
     let client = Client::of(&gate).await;
     let load = RepositoryModelLoadRequest { model_name: "add".into(), ..Default::default() };
     let status = client.inference().repository_model_load(load).await.unwrap_err();
-    refused(&status, Code::PermissionDenied, "PERMISSION_DENIED", "no");
+    assert_rejected(&status, Code::PermissionDenied, "PERMISSION_DENIED", "no");
     assert!(gate.line.changes.lock().unwrap().is_empty());
 }
 
@@ -100,10 +100,10 @@ async fn over_its_quota_a_client_is_told_when_to_come_again() {
         statuses.extend(client.inference().model_infer(byte("echo", 1)).await.err());
     }
     let status = statuses.first().expect("six are more than two");
-    refused(status, Code::ResourceExhausted, "RATE_LIMITED", "no");
+    assert_rejected(status, Code::ResourceExhausted, "RATE_LIMITED", "no");
     let wait: u64 = status.metadata().get("retry-after").unwrap().to_str().unwrap().parse().unwrap();
     assert!(1 <= wait);
-    // Health is free.
+    // Health checks are not rate-limited.
     assert!(client.inference().server_live(ServerLiveRequest {}).await.is_ok());
 }
 
@@ -123,7 +123,7 @@ async fn a_full_gateway_says_so_and_health_still_answers() {
     };
     let (first, status) = tokio::join!(waits, full);
     assert!(first.is_ok());
-    refused(&status, Code::Unavailable, "BUSY", "no");
+    assert_rejected(&status, Code::Unavailable, "BUSY", "no");
 }
 
 #[tokio::test]
@@ -132,23 +132,23 @@ async fn a_message_beyond_the_limit_is_refused_by_its_length() {
     let client = Client::of(&gate).await;
     let large = raw("echo", &[("x", "UINT8", &[2 << 20], &vec![0; 2 << 20])]);
     let status = client.inference().model_infer(large).await.unwrap_err();
-    refused(&status, Code::ResourceExhausted, "LIMIT_EXCEEDED", "no");
+    assert_rejected(&status, Code::ResourceExhausted, "LIMIT_EXCEEDED", "no");
     assert!(gate.line.calls.lock().unwrap().is_empty());
-    // Names need no more than 64 KiB.
+    // Messages without tensors are limited to 64 KiB.
     let name = "x".repeat(100_000);
     let status = client
         .inference()
         .model_metadata(ModelMetadataRequest { name, version: String::new() })
         .await
         .unwrap_err();
-    refused(&status, Code::ResourceExhausted, "LIMIT_EXCEEDED", "no");
+    assert_rejected(&status, Code::ResourceExhausted, "LIMIT_EXCEEDED", "no");
     assert!(client.inference().model_infer(byte("echo", 1)).await.is_ok());
 }
 
 #[tokio::test]
 async fn a_message_that_swells_while_it_is_unpacked_is_stopped() {
     let gate = Gate::with(GatewayConfig { body_bytes_max: 1 << 20, ..config() });
-    let bomb = packed(&vec![0; 64 << 20]);
+    let bomb = compress(&vec![0; 64 << 20]);
     assert!(bomb.len() < 1 << 17);
     let status = send(&gate, INFER, &[("grpc-encoding", "gzip")], framed(1, &bomb)).await;
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
@@ -160,10 +160,10 @@ async fn a_message_that_swells_while_it_is_unpacked_is_stopped() {
 async fn torn_and_repeated_messages_are_refused() {
     let gate = Gate::open();
     let status = send(&gate, INFER, &[], framed(0, &[0x2a, 5, 1])).await;
-    refused(&status, Code::InvalidArgument, "INVALID_REQUEST", "no");
+    assert_rejected(&status, Code::InvalidArgument, "INVALID_REQUEST", "no");
     let message = byte("slow", 1).encode_to_vec();
     let status = send(&gate, INFER, &[], [framed(0, &message), framed(0, &message)].concat()).await;
-    refused(&status, Code::InvalidArgument, "INVALID_REQUEST", "no");
+    assert_rejected(&status, Code::InvalidArgument, "INVALID_REQUEST", "no");
     assert_ne!(send(&gate, INFER, &[], framed(0, &message)[..9].to_vec()).await.code(), Code::Ok);
     assert_ne!(send(&gate, INFER, &[], Vec::new()).await.code(), Code::Ok);
     assert_ne!(send(&gate, INFER, &[], framed(1, &message)).await.code(), Code::Ok);
@@ -181,7 +181,7 @@ async fn what_is_not_there_is_not_implemented() {
     }
 }
 
-/// A body whose end never comes.
+/// A body that never ends.
 struct Endless(Option<Bytes>);
 
 impl hyper::body::Body for Endless {
@@ -210,14 +210,14 @@ async fn a_message_that_stops_half_way_ends_its_call_in_time() {
     let response: Response<_> =
         timeout(PATIENCE, sender.send_request(request)).await.expect("it ends").unwrap();
     let status = Status::from_header_map(response.headers()).unwrap();
-    refused(&status, Code::DeadlineExceeded, "DEADLINE_EXCEEDED", "no");
+    assert_rejected(&status, Code::DeadlineExceeded, "DEADLINE_EXCEEDED", "no");
 }
 
 #[tokio::test]
 async fn over_http_1_a_call_is_told_what_it_needs() {
     let gate = Gate::open();
     let mut caller = Caller::connect(gate.address).await;
-    // A client that still sends can read it, too.
+    // A client that is still sending can also read the rejection.
     let body = framed(0, &vec![0; 8 << 20]);
     let reply = caller.post_with(INFER, &[("Content-Type", "application/grpc")], body).await;
     assert!(reply.error(415).contains("HTTP/2"));

@@ -1,4 +1,4 @@
-//! The gRPC service over real sockets, with the gateway's made-up cluster behind it.
+//! The gRPC service over real sockets, backed by the fake cluster.
 
 use lineside_gateway_grpc::messages as inference;
 

@@ -1,4 +1,4 @@
-//! What the service says of its models, and how it changes them.
+//! Model metadata, statistics and repository changes.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,7 +6,7 @@ use lineside_gateway::{Change, GatewayConfig, ModelControl};
 use tonic::Code;
 
 use super::{
-    client::{Client, refused},
+    client::{Client, assert_rejected},
     inference::*,
 };
 use crate::{
@@ -41,7 +41,7 @@ async fn the_server_and_its_models_say_what_they_are() {
     assert_eq!((input.name.as_str(), input.datatype.as_str(), &input.shape[..]), ("a", "FP32", &[-1, 2][..]));
     for (name, version) in [("paint", ""), ("add", "9"), ("add", "one")] {
         let status = metadata(named(name, version)).await.unwrap_err();
-        let text = refused(&status, Code::NotFound, "MODEL_NOT_FOUND", "no");
+        let text = assert_rejected(&status, Code::NotFound, "MODEL_NOT_FOUND", "no");
         assert!(text.starts_with("Request for unknown model"), "{text}");
     }
 
@@ -74,11 +74,11 @@ async fn a_configuration_is_in_the_form_that_clients_decode() {
     let config = client.inference().model_config(ModelConfigRequest { name, version }).await.unwrap();
     let config = config.into_inner().config.unwrap();
     assert_eq!((config.max_batch_size, &config.input[0].dims[..]), (1024, &[2][..]));
-    let Some(model_config::SchedulingChoice::DynamicBatching(joined)) = config.scheduling_choice else {
+    let Some(model_config::SchedulingChoice::DynamicBatching(batching)) = config.scheduling_choice else {
         panic!("{:?}", config.scheduling_choice);
     };
-    assert_eq!((joined.max_queue_delay_microseconds, joined.priority_levels), (250, 3));
-    assert_eq!(joined.preferred_batch_size, [4, 8]);
+    assert_eq!((batching.max_queue_delay_microseconds, batching.priority_levels), (250, 3));
+    assert_eq!(batching.preferred_batch_size, [4, 8]);
     assert!(config.response_cache.unwrap().enable);
     assert_eq!(config.parameters["execution_provider"].string_value, "cpu");
     let (name, version) = named("paint", "");
@@ -110,14 +110,16 @@ async fn the_repository_is_listed_and_changed() {
         ..Default::default()
     };
     client.inference().repository_model_unload(unload).await.unwrap();
-    let asked: Vec<_> = gate.line.changes.lock().unwrap().iter().map(|(change, ..)| *change).collect();
-    assert_eq!(asked, [Change::Load, Change::Unload]);
+    let changes: Vec<_> = gate.line.changes.lock().unwrap().iter().map(|(change, ..)| *change).collect();
+    assert_eq!(changes, [Change::Load, Change::Unload]);
 
-    let text = refused(&load("torn").await.unwrap_err(), Code::FailedPrecondition, "CHANGE_FAILED", "maybe");
+    let text =
+        assert_rejected(&load("torn").await.unwrap_err(), Code::FailedPrecondition, "CHANGE_FAILED", "maybe");
     assert!(text.contains("press: the file is damaged"), "{text}");
     let status = load("paint").await.unwrap_err();
     assert!(
-        refused(&status, Code::NotFound, "MODEL_NOT_FOUND", "no").starts_with("Request for unknown model")
+        assert_rejected(&status, Code::NotFound, "MODEL_NOT_FOUND", "no")
+            .starts_with("Request for unknown model")
     );
     let config = RepositoryModelLoadRequest {
         model_name: "add".to_owned(),
@@ -125,7 +127,7 @@ async fn the_repository_is_listed_and_changed() {
         ..Default::default()
     };
     let status = client.inference().repository_model_load(config).await.unwrap_err();
-    refused(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
+    assert_rejected(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
 }
 
 #[tokio::test]
@@ -171,7 +173,7 @@ async fn the_log_is_read_and_changed_where_it_can_be() {
         [("log_info", ParameterChoice::Uint32Param(1)), ("log_colour", ParameterChoice::BoolParam(true))]
     {
         let status = set(&[wrong]).await.unwrap_err();
-        refused(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
+        assert_rejected(&status, Code::InvalidArgument, "INVALID_PARAMS", "no");
     }
 }
 
@@ -181,7 +183,7 @@ async fn what_cannot_be_served_says_why() {
     let client = Client::of(&gate).await;
     let shared =
         client.inference().system_shared_memory_status(SystemSharedMemoryStatusRequest::default()).await;
-    let text = refused(&shared.unwrap_err(), Code::Unimplemented, "METHOD_NOT_FOUND", "no");
+    let text = assert_rejected(&shared.unwrap_err(), Code::Unimplemented, "METHOD_NOT_FOUND", "no");
     assert!(text.contains("shared memory"), "{text}");
     let cuda = CudaSharedMemoryRegisterRequest::default();
     assert_eq!(

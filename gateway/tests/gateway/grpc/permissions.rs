@@ -1,4 +1,4 @@
-//! Every method with a key that does not allow it: whatever is added is refused here, or named as open.
+//! Calls every method with a key that does not allow it. A new method must be denied, or listed here as open.
 
 use bytes::Bytes;
 use http::Request;
@@ -13,15 +13,15 @@ use crate::gate::{Gate, config};
 
 const SOURCE: &str = include_str!("../../../grpc/proto/open_inference.proto");
 
-/// Who lives, is ready, and what software it is.
-const FOR_EVERYBODY: [&str; 2] = ["ServerLive", "ServerReady"];
+/// Health checks need no key, and any key may read the server's metadata.
+const PUBLIC: [&str; 2] = ["ServerLive", "ServerReady"];
 const FOR_EVERY_KEY: [&str; 1] = ["ServerMetadata"];
 
-/// What is not served: there is nothing to be allowed.
+/// Unimplemented methods, which need no permission.
 const NOT_SERVED: [&str; 4] =
     ["CudaSharedMemoryStatus", "CudaSharedMemoryRegister", "CudaSharedMemoryUnregister", "TraceSetting"];
 
-/// The methods that the protocol's text names.
+/// Returns the methods in the `.proto` file.
 fn methods() -> Vec<&'static str> {
     let named = SOURCE.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
     let methods: Vec<_> = named.map(|(name, _)| name).collect();
@@ -29,20 +29,20 @@ fn methods() -> Vec<&'static str> {
     methods
 }
 
-/// A message that asks for something: the model `add`, or, of the log, that less is told.
+/// Returns a request message, which names the model `add` or lowers the log level.
 fn message(method: &str) -> &'static [u8] {
     match method {
-        // A field of two: a name, and `false`.
+        // A map entry: `log_info` is `false`.
         "LogSettings" => b"\x0a\x0e\x0a\x08log_info\x12\x02\x08\x00",
         "RepositoryModelLoad" | "RepositoryModelUnload" => b"\x12\x03add",
         "RepositoryIndex" => b"",
-        // Of the statistics of all models.
+        // An empty name selects the statistics of all models.
         "ModelStatistics" | "TraceSetting" => b"",
         _ => b"\x0a\x03add",
     }
 }
 
-/// The status, its words, and what came before it.
+/// Calls a method, and returns the status code and the status message followed by the body.
 async fn call(client: &mut Client, method: &str, key: Option<&str>) -> (Code, String) {
     let message = message(method);
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
@@ -63,11 +63,11 @@ async fn call(client: &mut Client, method: &str, key: Option<&str>) -> (Code, St
         Some(value.to_str().unwrap().to_owned())
     };
     let code = Code::from_bytes(field("grpc-status").unwrap().as_bytes());
-    let said = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    (code, field("grpc-message").unwrap_or_default() + &said)
+    let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+    (code, field("grpc-message").unwrap_or_default() + &text)
 }
 
-/// A key that allows this method alone, known to the gate.
+/// Creates a key that allows only `method`, and installs it in the gateway.
 fn key(gate: &Gate, method: &str) -> String {
     let home = tempfile::tempdir().unwrap();
     let now = wall_clock();
@@ -90,20 +90,20 @@ async fn no_method_is_open_to_a_key_that_does_not_allow_it() {
     let gate = Gate::open();
     let log = crate::line::Log(std::sync::Mutex::new("info".to_owned()));
     *gate.line.log.lock().unwrap() = Some(std::sync::Arc::new(log));
-    // One that runs models sees none and changes none; of the rest, changing the log is what is left.
+    // A `logging` key allows only `LogSettings`, which is therefore tested with an `infer` key.
     let mut client = Client::of(&gate).await;
     for method in methods() {
         let key = key(&gate, if method == "LogSettings" { "infer" } else { "logging" });
-        let (code, said) = call(&mut client, method, Some(&key)).await;
-        if FOR_EVERYBODY.contains(&method) || FOR_EVERY_KEY.contains(&method) {
-            assert_eq!(code, Code::Ok, "{method}: {said}");
+        let (code, text) = call(&mut client, method, Some(&key)).await;
+        if PUBLIC.contains(&method) || FOR_EVERY_KEY.contains(&method) {
+            assert_eq!(code, Code::Ok, "{method}: {text}");
         } else if NOT_SERVED.contains(&method) {
-            assert_eq!(code, Code::Unimplemented, "{method}: {said}");
+            assert_eq!(code, Code::Unimplemented, "{method}: {text}");
         } else if method == "ModelStreamInfer" {
-            // The stream stays, for requests that are allowed.
-            assert!(code == Code::Ok && said.contains("may not call infer"), "{method}: {code:?} {said}");
+            // The stream stays open for requests that are allowed.
+            assert!(code == Code::Ok && text.contains("may not call infer"), "{method}: {code:?} {text}");
         } else {
-            assert_eq!(code, Code::PermissionDenied, "{method}: {said}");
+            assert_eq!(code, Code::PermissionDenied, "{method}: {text}");
         }
     }
     assert!(gate.line.changes.lock().unwrap().is_empty() && gate.line.calls.lock().unwrap().is_empty());
@@ -114,8 +114,8 @@ async fn where_keys_are_required_nothing_but_health_is_told_without_one() {
     let gate = Gate::with(GatewayConfig { keys: KeysMode::Required, ..config() });
     let mut client = Client::of(&gate).await;
     for method in methods() {
-        let (code, said) = call(&mut client, method, None).await;
-        let expected = if FOR_EVERYBODY.contains(&method) { Code::Ok } else { Code::Unauthenticated };
-        assert_eq!(code, expected, "{method}: {said}");
+        let (code, text) = call(&mut client, method, None).await;
+        let expected = if PUBLIC.contains(&method) { Code::Ok } else { Code::Unauthenticated };
+        assert_eq!(code, expected, "{method}: {text}");
     }
 }

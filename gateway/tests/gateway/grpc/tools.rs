@@ -45,8 +45,8 @@ async fn who_watches_health_sees_each_change_and_the_end() {
     let client = Client::of(&gate).await;
     let mut watched = health(&client).watch(about("")).await.unwrap().into_inner();
     let mut next = async || {
-        let told = timeout(PATIENCE, watched.message()).await.expect("something is told").unwrap();
-        told.map(|told| told.status())
+        let update = timeout(PATIENCE, watched.message()).await.expect("something is told").unwrap();
+        update.map(|update| update.status())
     };
     assert_eq!(next().await, Some(ServingStatus::Serving));
     gate.line.is_ready.store(false, Ordering::SeqCst);
@@ -67,8 +67,8 @@ async fn an_unknown_service_can_be_watched_until_it_comes() {
     let gate = Gate::open();
     let client = Client::of(&gate).await;
     let mut watched = health(&client).watch(about("paint.Shop")).await.unwrap().into_inner();
-    let told = timeout(PATIENCE, watched.message()).await.expect("something is told").unwrap().unwrap();
-    assert_eq!(told.status(), ServingStatus::ServiceUnknown);
+    let update = timeout(PATIENCE, watched.message()).await.expect("something is told").unwrap().unwrap();
+    assert_eq!(update.status(), ServingStatus::ServiceUnknown);
 }
 
 #[tokio::test]
@@ -80,10 +80,10 @@ async fn reflection_lists_the_services_and_shows_their_text() {
 
     let gate = Gate::open();
     let client = Client::of(&gate).await;
-    let ask = |request| ServerReflectionRequest { host: String::new(), message_request: Some(request) };
+    let wrap = |request| ServerReflectionRequest { host: String::new(), message_request: Some(request) };
     let requests = [
-        ask(MessageRequest::ListServices(String::new())),
-        ask(MessageRequest::FileContainingSymbol("inference.GRPCInferenceService.ModelInfer".to_owned())),
+        wrap(MessageRequest::ListServices(String::new())),
+        wrap(MessageRequest::FileContainingSymbol("inference.GRPCInferenceService.ModelInfer".to_owned())),
     ];
     let mut reflection = ServerReflectionClient::with_origin(client.wire.clone(), origin());
     let mut answers =

@@ -1,4 +1,4 @@
-//! The same tensors over every wire: REST in both forms, gRPC, JSON-RPC and QUIC give them back bit by bit.
+//! Tensors survive a round trip bit for bit over REST (JSON and binary), gRPC, JSON-RPC and QUIC.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -15,10 +15,10 @@ use crate::{
     mesh::{TestCluster, infer},
 };
 
-/// A model of the made-up cluster that gives back its inputs.
+/// A model of the fake cluster that echoes its inputs.
 const ECHO: &str = "echo";
 
-/// Rounds of the property: each asks all five wires.
+/// The number of property test cases, each of which uses all five transports.
 const CASES: u32 = 64;
 
 /// One gateway for HTTP and gRPC, and one for QUIC.
@@ -28,10 +28,10 @@ struct Wires {
     cluster: TestCluster,
 }
 
-/// What came back: name, datatype, shape, bytes.
-type Came = Vec<(String, String, Vec<u64>, Bytes)>;
+/// The name, datatype, shape and bytes of each output.
+type Outputs = Vec<(String, String, Vec<u64>, Bytes)>;
 
-fn sent(tensors: &[Tensor]) -> Came {
+fn sent(tensors: &[Tensor]) -> Outputs {
     let one = |tensor: &Tensor| {
         let shape = tensor.shape.dims().to_vec();
         let bytes = tensor.bytes.clone();
@@ -44,8 +44,8 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("no text: {value}")).to_owned()
 }
 
-/// Reads outputs whose bytes `data` finds.
-fn outputs(answer: &Value, mut data: impl FnMut(&Value) -> Bytes) -> Came {
+/// Parses the outputs of a response, using `data` to extract their bytes.
+fn outputs(answer: &Value, mut data: impl FnMut(&Value) -> Bytes) -> Outputs {
     let outputs = answer["outputs"].as_array().unwrap_or_else(|| panic!("no outputs: {answer}"));
     let one = |output: &Value| {
         let shape = output["shape"].as_array().unwrap().iter().map(|dim| dim.as_u64().unwrap()).collect();
@@ -68,7 +68,7 @@ impl Wires {
         Self { gate, grpc, cluster: TestCluster::new(config()) }
     }
 
-    async fn rest_binary(&self, tensors: &[Tensor]) -> Came {
+    async fn rest_binary(&self, tensors: &[Tensor]) -> Outputs {
         let size = |tensor: &Tensor| json!({"parameters": {"binary_data_size": tensor.bytes.len()}});
         let inputs: Vec<_> = tensors.iter().map(|tensor| described(tensor, &size(tensor))).collect();
         let json = json!({"inputs": inputs, "parameters": {"binary_data_output": true}});
@@ -79,14 +79,14 @@ impl Wires {
         let length: usize = reply.header("inference-header-content-length").unwrap().parse().unwrap();
         let answer: Value = serde_json::from_slice(&reply.body[..length]).unwrap();
         let mut rest = Bytes::copy_from_slice(&reply.body[length..]);
-        let came = outputs(&answer, |output| {
+        let received = outputs(&answer, |output| {
             rest.split_to(output["parameters"]["binary_data_size"].as_u64().unwrap().try_into().unwrap())
         });
         assert!(rest.is_empty(), "{} bytes are left", rest.len());
-        came
+        received
     }
 
-    async fn rest_json(&self, tensors: &[Tensor]) -> Option<Came> {
+    async fn rest_json(&self, tensors: &[Tensor]) -> Option<Outputs> {
         let data: Option<Vec<Value>> = tensors.iter().map(as_json).collect();
         let inputs: Vec<_> = tensors
             .iter()
@@ -96,16 +96,16 @@ impl Wires {
         let body = json!({"inputs": inputs}).to_string();
         let reply = self.gate.caller().await.post(&format!("/v2/models/{ECHO}/infer"), body).await;
         assert_eq!(reply.status, 200, "{}", reply.text());
-        // Elements as text: serde_json's own numbers are a bit off now and then.
+        // Keep the elements as text, since serde_json does not always parse floats exactly.
         let exact: Exact<'_> = serde_json::from_slice(&reply.body).unwrap();
         let mut data =
             tensors.iter().zip(exact.outputs).map(|(tensor, output)| output.bytes(tensor.datatype));
         Some(outputs(&reply.json(), |_| data.next().unwrap()))
     }
 
-    async fn json_rpc(&self, tensors: &[Tensor]) -> Came {
-        let packed = |tensor: &Tensor| json!({"encoding": "base64", "data": STANDARD.encode(&tensor.bytes)});
-        let inputs: Vec<_> = tensors.iter().map(|tensor| described(tensor, &packed(tensor))).collect();
+    async fn json_rpc(&self, tensors: &[Tensor]) -> Outputs {
+        let encoded = |tensor: &Tensor| json!({"encoding": "base64", "data": STANDARD.encode(&tensor.bytes)});
+        let inputs: Vec<_> = tensors.iter().map(|tensor| described(tensor, &encoded(tensor))).collect();
         let params = json!({"model": ECHO, "inputs": inputs, "encoding": "base64"});
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "infer", "params": params}).to_string();
         let reply = self.gate.caller().await.post("/rpc", call).await.json();
@@ -113,7 +113,7 @@ impl Wires {
         outputs(&reply["result"], |output| STANDARD.decode(text(&output["data"])).unwrap().into())
     }
 
-    async fn grpc(&self, tensors: &[Tensor]) -> Came {
+    async fn grpc(&self, tensors: &[Tensor]) -> Outputs {
         let shapes: Vec<Vec<i64>> = tensors
             .iter()
             .map(|tensor| tensor.shape.dims().iter().map(|dim| i64::try_from(*dim).unwrap()).collect())
@@ -134,14 +134,14 @@ impl Wires {
         answer.outputs.iter().zip(&answer.raw_output_contents).map(one).collect()
     }
 
-    async fn quic(&self, tensors: &[Tensor]) -> Came {
+    async fn quic(&self, tensors: &[Tensor]) -> Outputs {
         let reply = self.cluster.call(infer(ECHO, tensors)).await.unwrap();
         let result: InferResult = decode_part(&reply.result).unwrap();
         sent(&split_tensors(result.outputs, &reply.payload).unwrap())
     }
 }
 
-/// The elements as JSON; `None` where it has no form for one of them.
+/// Returns the elements as JSON, or `None` if one cannot be represented.
 fn as_json(tensor: &Tensor) -> Option<Value> {
     macro_rules! numbers {
         ($type:ty) => {
@@ -168,11 +168,11 @@ fn as_json(tensor: &Tensor) -> Option<Value> {
             texts?.into_iter().map(Value::from).collect()
         }
     };
-    // What is no number became null.
+    // Non-finite numbers became null.
     (!elements.contains(&Value::Null)).then_some(elements.into())
 }
 
-/// An answer whose elements are not read yet.
+/// A response whose elements are still raw JSON.
 #[derive(Deserialize)]
 struct Exact<'a> {
     #[serde(borrow)]
@@ -240,7 +240,7 @@ fn content(datatype: Datatype, elements: usize) -> BoxedStrategy<Vec<u8>> {
                 .prop_map(|elements| bytes_tensor(elements.iter().map(Vec::as_slice)).unwrap())
                 .boxed()
         }
-        // Any bits at all: also NaN, infinity, the smallest and the largest.
+        // Arbitrary bits, including NaN, infinity and the extreme values.
         other => vec(any::<u8>(), elements * other.width().unwrap()).boxed(),
     }
 }
@@ -257,8 +257,8 @@ fn random_tensors_come_back_bit_by_bit_over_every_wire() {
             prop_assert_eq!(&wires.grpc(&tensors).await, &sent, "gRPC");
             prop_assert_eq!(&wires.json_rpc(&tensors).await, &sent, "JSON-RPC");
             prop_assert_eq!(&wires.quic(&tensors).await, &sent, "QUIC");
-            if let Some(came) = wires.rest_json(&tensors).await {
-                prop_assert_eq!(&came, &sent, "REST, JSON");
+            if let Some(received) = wires.rest_json(&tensors).await {
+                prop_assert_eq!(&received, &sent, "REST, JSON");
             }
             Ok(())
         })
